@@ -5,7 +5,7 @@
 
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from urllib.parse import urlsplit
 
 from harness import TIMEOUT_SECONDS
@@ -105,6 +105,11 @@ class MqttClient:
         properties = Properties(PacketTypes.PUBLISH)
         properties.UserProperty = list((headers or {}).items())
         return self._succeeds(self.paho.publish(topic, payload, qos, retain, properties).mid)
+
+    def publish_burst(self, messages: Iterable[tuple[str, str]]) -> list[bool]:
+        """Like `publish` for each topic and payload, but sends them all before it waits."""
+        packet_ids = [self.paho.publish(topic, payload, 1).mid for topic, payload in messages]
+        return [self._succeeds(packet_id) for packet_id in packet_ids]
 
     def receive(self) -> MQTTMessage:
         self._wait("message", lambda: bool(self.messages))

@@ -195,6 +195,15 @@ class OneBroker(FullTenantTest):
         with self.device("full") as device:
             self.assertEqual([device.receive().payload for _ in range(3)], [b"0", b"1", b"2"])
 
+    def test_a_rejecting_cap_refuses_no_other_message_of_a_burst(self):
+        self.cli("operator-policy", "set", "cap", ".*", "--max-length=3", "--overflow=reject-publish")
+        with self.device("full") as device:
+            device.subscribe("alarm")
+        with self.device("sender") as sender:
+            confirms = sender.publish_burst((topic, str(it)) for it in range(8) for topic in ("alarm", "other"))
+        self.assertEqual(confirms[0::2], [True] * 3 + [False] * 5)
+        self.assertEqual(confirms[1::2], [True] * 8)
+
     def test_large_leftovers_of_mixed_batches_count_in_full(self):
         self.limit("vhost", "max-bytes", 1 << 30)
         batches = 10

@@ -31,7 +31,7 @@ pub use cache::effective::declared_options;
 pub use cache::event_exchange::EVENT_ADDRESS;
 pub use cache::exchange_types::{declared_type, routing_type};
 pub use cache::routing::KeyCheck;
-pub use cache::topic_logs::{TopicSubscribers, is_dropped_copy};
+pub use cache::topic_logs::{DroppedPositions, TopicSubscribers, is_dropped_copy};
 pub use cache::{Catalog, CatalogConfig};
 pub use declare::Declarations;
 pub use declare::bindings::check_key as check_binding_key;

@@ -3,6 +3,7 @@
 //! other earlier message, so a subscription or a will follows what its client has published.
 
 use bellwether_cluster::dead_letter::Refused;
+use bellwether_cluster::metadata::DroppedPositions;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::MessageBlock;
@@ -34,10 +35,10 @@ impl Leaders for AfterMessages<'_> {
         self.ports.dead_letters(queue, route, messages)
     }
 
-    fn send(&self, attempt: Dispatch, can_be_told: bool) -> bool {
+    fn send(&self, attempt: Dispatch, dropped: Option<&DroppedPositions>) -> bool {
         let unsent_since = self.messages.unsent_since(attempt.queue);
         let is_next = unsent_since.is_none_or(|since| since > attempt.created_at);
         (is_next || self.messages.lacks_space_in(attempt.queue))
-            && self.ports.send(attempt, can_be_told)
+            && self.ports.send(attempt, dropped)
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bellwether_cluster::dead_letter::{Refused, dead_letter_refused};
+use bellwether_cluster::metadata::DroppedPositions;
 use bellwether_protocol::client::Overflow;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
@@ -51,12 +52,12 @@ impl Leaders for Ports<'_> {
         self.service.is_about_to_stop()
     }
 
-    fn send(&self, attempt: Dispatch, can_be_told: bool) -> bool {
+    fn send(&self, attempt: Dispatch, dropped: Option<&DroppedPositions>) -> bool {
         let Service { catalog, shards, peers, .. } = self.service;
         let leader = attempt.to.incarnation;
         let mut publish = attempt.into_publish(Arc::clone(&self.origin));
-        if can_be_told {
-            catalog.apply_session_cap(&mut publish);
+        if dropped.is_some() {
+            catalog.apply_session_cap(&mut publish, dropped);
         }
         if leader.broker != catalog.me() {
             return peers.forward(leader, publish).is_ok();

@@ -30,7 +30,7 @@ use super::{Published, Service, lock};
 /// Messages have the same channel, so that any two can share a batch.
 const CHANNEL: ChannelId = ChannelId { number: 0, opening: 0 };
 /// The exception: held messages for a queue that refuses overflow, which no other must wait with.
-pub(crate) const HELD_CHANNEL: ChannelId = ChannelId { number: 1, opening: 0 };
+const HELD_CHANNEL: ChannelId = ChannelId { number: 1, opening: 0 };
 /// How long an unused publisher is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Approximate memory that tracks one message until it is answered.

@@ -10,9 +10,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use bellwether_cluster::metadata::DroppedPositions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_shard::shard::input::{PublishOrigin, QueuePublish};
-use bellwether_topics::{Command, Content};
+use bellwether_topics::Content;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -29,8 +30,16 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct Drops {
     record: Mutex<Record>,
-    /// The hub has applied all that the log had committed at this time.
-    read_up_to: tokio::sync::Mutex<Option<Instant>>,
+    /// The record has the drops of all messages below this offset.
+    applied: watch::Sender<u64>,
+    last_end: tokio::sync::Mutex<Option<LogEnd>>,
+}
+
+/// Every message that was confirmed before `asked_at` is below `offset`.
+#[derive(Clone, Copy)]
+struct LogEnd {
+    asked_at: Instant,
+    offset: u64,
 }
 
 #[derive(Default)]
@@ -52,21 +61,35 @@ impl Drops {
         record.at.insert(fingerprint(content), now);
     }
 
-    /// Equal messages cannot be told apart, so the drop of one counts for all that were in flight.
-    fn may_include(&self, fingerprints: &[u64], sent_at: Instant) -> bool {
+    /// Notes that the hub has applied the records below `offset`.
+    pub fn advance(&self, offset: u64) {
+        self.applied.send_replace(offset);
+    }
+
+    /// The indexes of the messages that may have been dropped. Equal messages cannot be told apart,
+    /// so the drop of one counts for all that were in flight.
+    fn positions_in(&self, fingerprints: &[u64], sent_at: Instant) -> Vec<u64> {
         let record = lock(&self.record);
-        let drops = fingerprints.iter().filter_map(|it| record.at.get(it));
-        drops.chain(&record.forgotten_up_to).any(|at| *at >= sent_at)
+        let may_be_dropped = |fingerprint: &u64| {
+            record.at.get(fingerprint).copied().max(record.forgotten_up_to) >= Some(sent_at)
+        };
+        let dropped = (0..).zip(fingerprints).filter(|(_, it)| may_be_dropped(it));
+        dropped.map(|(position, _)| position).collect()
     }
 }
 
 /// Replaces the receiver of the publish's outcome.
-pub(super) fn watch(log: watch::Receiver<Option<TopicLog>>, publish: &mut QueuePublish) {
+pub(super) fn watch(
+    log: watch::Receiver<Option<TopicLog>>,
+    publish: &mut QueuePublish,
+    dropped: DroppedPositions,
+) {
     let contents = Content::all_of(&publish.exchange, &publish.routing_key, &publish.messages);
     publish.origin = Arc::new(Watched {
         log,
         fingerprints: contents.map(|content| fingerprint(&content)).collect(),
         sent_at: publish.created_at,
+        dropped,
         publisher: Arc::clone(&publish.origin),
     });
 }
@@ -75,8 +98,9 @@ pub(super) fn watch(log: watch::Receiver<Option<TopicLog>>, publish: &mut QueueP
 #[derive(Clone)]
 struct Watched {
     log: watch::Receiver<Option<TopicLog>>,
-    fingerprints: Vec<u64>,
+    fingerprints: Arc<[u64]>,
     sent_at: Instant,
+    dropped: DroppedPositions,
     publisher: Arc<dyn PublishOrigin>,
 }
 
@@ -100,8 +124,13 @@ impl Watched {
     async fn check(&mut self, committed_at: Instant) -> Result<(), ErrorBody> {
         let is_dropped = async {
             let hub = self.log.wait_for(Option::is_some).await.ok()?.clone()?.hub;
-            read_up_to(&hub, committed_at).await.ok()?;
-            Some(hub.drops.may_include(&self.fingerprints, self.sent_at))
+            tokio::select! {
+                biased;
+                read = read_up_to(&hub, committed_at) => read?,
+                _hub_has_failed = self.log.changed() => return None,
+            }
+            let positions = hub.drops.positions_in(&self.fingerprints, self.sent_at);
+            Some(!self.dropped.get_or_init(|| positions).is_empty())
         };
         let text = match timeout(CHECK_TIMEOUT, is_dropped).await {
             Ok(Some(false)) => return Ok(()),
@@ -118,15 +147,22 @@ impl Watched {
     }
 }
 
-/// Waits until the hub has applied all that was committed at `time`. Callers share a command.
-async fn read_up_to(hub: &Hub, time: Instant) -> Result<(), ErrorBody> {
-    let mut read_up_to = hub.drops.read_up_to.lock().await;
-    if *read_up_to < Some(time) {
-        let asked_at = Instant::now();
-        hub.commands.ask(&Command::Tick).answer().await?;
-        *read_up_to = Some(asked_at);
+/// Waits until the hub has applied all that the log's leader had confirmed at `time`.
+async fn read_up_to(hub: &Hub, time: Instant) -> Option<()> {
+    let end = end_after(hub, time).await.ok()?;
+    hub.drops.applied.subscribe().wait_for(|applied| *applied >= end).await.ok().map(drop)
+}
+
+/// Asks the leader, which has applied whatever it has confirmed. Callers share a request.
+async fn end_after(hub: &Hub, time: Instant) -> Result<u64, ErrorBody> {
+    let mut last_end = hub.drops.last_end.lock().await;
+    if let Some(end) = last_end.filter(|end| end.asked_at >= time) {
+        return Ok(end.offset);
     }
-    Ok(())
+    let asked_at = Instant::now();
+    let counts = hub.service.relay.request_counts(&hub.host, hub.queue, false, false).await?;
+    *last_end = Some(LogEnd { asked_at, offset: counts.stream_end });
+    Ok(counts.stream_end)
 }
 
 fn fingerprint(content: &Content) -> u64 {
@@ -158,7 +194,7 @@ mod tests {
         let at = |number: usize| start + Duration::from_millis(number as u64);
         let drops = Drops::default();
         let includes =
-            |number, sent| drops.may_include(&[fingerprint(&numbered(number))], at(sent));
+            |number, sent| drops.positions_in(&[fingerprint(&numbered(number))], at(sent)) == [0];
         drops.add(&numbered(1), at(1));
         assert_eq!([includes(1, 0), includes(1, 2), includes(0, 0)], [true, false, false]);
 

@@ -42,7 +42,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bellwether_cluster::metadata::TopicSubscribers;
+use bellwether_cluster::metadata::{DroppedPositions, TopicSubscribers};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{RoutingKey, VirtualHost};
@@ -252,10 +252,10 @@ impl TopicSubscribers for Hubs {
         log.is_some_and(|log| log.hub.machine().has_session(client_id))
     }
 
-    fn watch_for_drops(&self, publish: &mut QueuePublish) {
+    fn watch_for_drops(&self, publish: &mut QueuePublish, dropped: DroppedPositions) {
         // Without a slot, the log is younger than one round of the monitor.
         if let Some(slot) = lock(&self.slots).get(&publish.queue) {
-            drops::watch(slot.subscribe(), publish);
+            drops::watch(slot.subscribe(), publish, dropped);
         }
     }
 

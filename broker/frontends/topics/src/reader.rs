@@ -190,6 +190,7 @@ impl Reader<'_> {
                 break true;
             }
         };
+        hub.drops.advance(machine.offset());
         lock(&hub.snapshots).add_bytes(bytes, machine.totals().bytes);
         let used = || machine.unstored_bytes() + ITEM_BYTES * hub.mailboxes.waiting();
         self.limit_memory(&table, used);

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use bellwether_coordinator::records::OperatorCap;
 use bellwether_protocol::client::Overflow;
 use bellwether_protocol::deduplication::DeduplicateBy;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -47,7 +48,7 @@ impl Catalog {
         key: &RoutingKey,
     ) -> Result<CachedRoute, ErrorBody> {
         let route = self.route(host, exchange, key)?;
-        Ok(CachedRoute::new(route, |targets| self.run_limit(targets)))
+        Ok(CachedRoute::new(route, |targets| self.native_run_limit(targets)))
     }
 
     /// Routes an importer's messages to `queue`. That may be a delay queue, which no address reaches.
@@ -64,31 +65,32 @@ impl Catalog {
             return self.route_with_limit(host, &ExchangeName::default(), queue);
         };
         let route = Route::To(Targets { queues: vec![id], stamp: 0 });
-        Ok(CachedRoute::new(route, |targets| self.run_limit(targets)))
+        Ok(CachedRoute::new(route, |targets| self.native_run_limit(targets)))
     }
 
     /// The maximum size of a publish run to these queues, if any of them rejects publishes on
-    /// overflow.
+    /// overflow. A topic log does not limit the size, because its sessions refuse single messages.
     #[must_use]
     pub fn run_limit(&self, targets: &Targets) -> Option<RunLimit> {
-        let mut logs = targets.queues.iter().filter(|queue| is_topic_log_id(**queue));
-        // A full MQTT session must not cost its neighbours in a run their confirms.
-        if logs.any(|log| self.operator_cap(*log).is_some_and(|cap| cap.rejects)) {
-            return Some(RunLimit { messages: 1, bytes: u64::MAX });
-        }
+        let of_log = self.rejecting_session_cap(targets).map(|_| RunLimit::UNLIMITED);
         let tree = self.shared.tree();
         let limits = targets.queues.iter().filter_map(|id| tree.queue(*id)).map(|(d, ..)| d.limits);
         let refusing = limits.filter(|limits| limits.overflow == Overflow::RejectPublish);
-        let part = |max: Option<u64>| max.map_or(u64::MAX, |max| max / RUNS_TO_FILL_MIN);
-        refusing
-            .map(|limits| RunLimit {
-                messages: part(limits.max_length),
-                bytes: part(limits.max_bytes),
-            })
-            .reduce(|one, other| RunLimit {
-                messages: one.messages.min(other.messages),
-                bytes: one.bytes.min(other.bytes),
-            })
+        let of_queues = refusing.map(|limits| run_limit_for(limits.max_length, limits.max_bytes));
+        of_queues.chain(of_log).reduce(RunLimit::and)
+    }
+
+    /// Like [`Catalog::run_limit`], for a native client. A full session refuses its whole run.
+    #[must_use]
+    pub fn native_run_limit(&self, targets: &Targets) -> Option<RunLimit> {
+        let limit = self.run_limit(targets)?;
+        let cap = self.rejecting_session_cap(targets);
+        Some(cap.map_or(limit, |cap| limit.and(run_limit_for(cap.messages, cap.bytes))))
+    }
+
+    fn rejecting_session_cap(&self, targets: &Targets) -> Option<OperatorCap> {
+        let log = targets.queues.iter().find(|queue| is_topic_log_id(**queue))?;
+        self.operator_cap(*log).filter(|cap| cap.rejects)
     }
 
     /// Those of `queues` that need to know a message's publisher, and what for.
@@ -346,4 +348,9 @@ pub(crate) fn next_headers(
 fn decode_headers(encoded: Option<&Bytes>) -> Result<Headers, ErrorBody> {
     let decoded = encoded.map_or_else(|| Ok(Headers::default()), Headers::decode);
     decoded.map_err(|error| ErrorBody::not_done(ErrorCode::InvalidOption, error.to_string()))
+}
+
+fn run_limit_for(max_length: Option<u64>, max_bytes: Option<u64>) -> RunLimit {
+    let part = |max: Option<u64>| max.map_or(u64::MAX, |max| max / RUNS_TO_FILL_MIN);
+    RunLimit { messages: part(max_length), bytes: part(max_bytes) }
 }

@@ -1,7 +1,7 @@
 //! Topic logs in the cache. A topic log gets every message of `amq.topic`, so only its subscriptions
 //! tell whether a message that reaches no other queue is unroutable.
 
-use std::sync::Weak;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bellwether_coordinator::records::{
@@ -23,6 +23,10 @@ use futures::future::BoxFuture;
 use super::Catalog;
 use super::exchange_types::is_delayed;
 
+/// The ascending indexes of a publish's messages that full sessions have dropped. They are set
+/// before its outcome is reported, unless the broker cannot tell.
+pub type DroppedPositions = Arc<OnceLock<Vec<u64>>>;
+
 /// This broker's view of the MQTT and STOMP subscriptions.
 pub trait TopicSubscribers: Send + Sync {
     /// Whether a subscription in this topic log matches a message. It must not read the catalog.
@@ -40,7 +44,7 @@ pub trait TopicSubscribers: Send + Sync {
     }
 
     /// Makes a publish to a topic log fail with [`is_dropped_copy`] if a full session drops it.
-    fn watch_for_drops(&self, _publish: &mut QueuePublish) {}
+    fn watch_for_drops(&self, _publish: &mut QueuePublish, _dropped: DroppedPositions) {}
 
     /// Changes soon after a subscription was added to any topic log.
     fn version(&self) -> u64;
@@ -160,13 +164,17 @@ impl Catalog {
 
     /// Prepares a client's publish for its way to a leader. Under an operator's `reject-publish`,
     /// the topic log's confirm waits until the sessions have taken the message.
-    pub fn apply_session_cap(&self, publish: &mut QueuePublish) {
+    pub fn apply_session_cap(
+        &self,
+        publish: &mut QueuePublish,
+        dropped: Option<&DroppedPositions>,
+    ) {
         let is_for_subscribers = is_topic_log_id(publish.queue) && !publish.exchange.is_default();
         if is_for_subscribers
             && self.operator_cap(publish.queue).is_some_and(|cap| cap.rejects)
             && let Some(subscribers) = self.shared.topic_subscribers.get().and_then(Weak::upgrade)
         {
-            subscribers.watch_for_drops(publish);
+            subscribers.watch_for_drops(publish, dropped.cloned().unwrap_or_default());
         }
     }
 

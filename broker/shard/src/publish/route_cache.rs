@@ -35,6 +35,15 @@ pub struct RunLimit {
 }
 
 impl RunLimit {
+    pub const UNLIMITED: RunLimit = RunLimit { messages: u64::MAX, bytes: u64::MAX };
+    pub const ONE_MESSAGE: RunLimit = RunLimit { messages: 1, bytes: u64::MAX };
+
+    /// The limit that satisfies both.
+    #[must_use]
+    pub fn and(self, other: RunLimit) -> RunLimit {
+        RunLimit { messages: self.messages.min(other.messages), bytes: self.bytes.min(other.bytes) }
+    }
+
     /// How many of the frame's messages go into one run; at least one.
     #[must_use]
     pub fn messages_per_run(self, frame: &Publish) -> u32 {

@@ -19,8 +19,8 @@ use bellwether_protocol::publishing_ids::PublishingIds;
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::publish::RunLimit;
 
+use super::dropped::{Refusable, Refusables};
 use super::{Holder, Stamp, Terms};
-use crate::publisher::HELD_CHANNEL;
 
 /// A batch is sealed at this size. Larger records must be read whole for any one message.
 const BATCH_BYTES_MAX: u64 = 128 * 1024;
@@ -66,6 +66,10 @@ impl Route {
         Route { exchange, routing_key, queues, run_limit: None, permit, deduplicating: Vec::new() }
     }
 
+    fn may_meet_full_session(&self) -> bool {
+        self.run_limit.is_some() && self.queues.iter().copied().any(is_topic_log_id)
+    }
+
     pub(super) fn sender_for(&self, queue: QueueId) -> Option<Arc<Sender>> {
         let target = self.deduplicating.iter().find(|target| target.queue == queue)?;
         Some(Arc::clone(&target.sender))
@@ -87,6 +91,15 @@ pub struct Receipt {
     pub tags: Vec<Range<u64>>,
 }
 
+impl Receipt {
+    pub(super) fn add_tag(&mut self, tag: u64) {
+        match self.tags.last_mut() {
+            Some(last) if last.end == tag => last.end += 1,
+            Some(_) | None => self.tags.push(tag..tag + 1),
+        }
+    }
+}
+
 /// A batch that still accepts messages.
 pub(super) struct Open {
     /// The first message's route.
@@ -99,6 +112,8 @@ pub(super) struct Open {
     pub ids: Option<PublishingIds>,
     pub terms: Terms,
     pub awaited: Vec<AwaitedPublish>,
+    /// Empty unless a full session may refuse its messages.
+    pub refusable: Vec<Refusable>,
 }
 
 impl Open {
@@ -114,6 +129,7 @@ impl Open {
             ids: None,
             terms,
             awaited: Vec::new(),
+            refusable: Vec::new(),
         }
     }
 
@@ -123,11 +139,7 @@ impl Open {
     }
 
     pub fn accepts(&self, channel: ChannelId, route: &Arc<Route>, bytes: usize) -> bool {
-        // A topic log limits runs only to refuse single messages, which held senders never hear of.
-        let is_untold =
-            channel == HELD_CHANNEL && route.queues.iter().all(|it| is_topic_log_id(*it));
-        let limit = self.route.run_limit.filter(|_| !is_untold);
-        let limit = limit.unwrap_or(RunLimit { messages: u64::MAX, bytes: u64::MAX });
+        let limit = self.route.run_limit.unwrap_or(RunLimit::UNLIMITED);
         self.receipt.channel == channel
             && self.wrapped.is_none()
             && (&self.route.exchange, &self.route.queues) == (&route.exchange, &route.queues)
@@ -138,11 +150,13 @@ impl Open {
     }
 
     pub fn count(&mut self, tag: Option<u64>) {
+        // A link would only repeat a refused message for the other subscribers.
+        if self.route.may_meet_full_session() && self.stamp.is_none() {
+            self.refusable.push(Refusable { position: self.receipt.messages, tag });
+        }
         self.receipt.messages += 1;
-        match (tag, self.receipt.tags.last_mut()) {
-            (Some(tag), Some(last)) if last.end == tag => last.end += 1,
-            (Some(tag), _) => self.receipt.tags.push(tag..tag + 1),
-            (None, _) => {}
+        if let Some(tag) = tag {
+            self.receipt.add_tag(tag);
         }
     }
 }
@@ -161,15 +175,10 @@ pub(super) struct Sealed {
     pub wrapped: Option<(ExchangeName, MessageBlock)>,
     pub ids: Option<Arc<PublishingIds>>,
     pub terms: Terms,
+    pub refusables: Option<Refusables>,
 }
 
 impl Sealed {
-    /// Whether a full session may refuse it. A sender that waits at a refusal would only repeat the
-    /// batch for the other subscribers.
-    pub fn can_be_told(&self) -> bool {
-        self.holders.is_empty() && self.stamp.is_none()
-    }
-
     pub fn is_held(&self, refusal: ErrorCode) -> bool {
         self.holders.iter().filter_map(Weak::upgrade).any(|holder| holder.waits_at(refusal))
     }

@@ -13,7 +13,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::telemetry::overshoot::Overshoot;
 
-use super::{Leaders, Outbound, Route};
+use super::{Leaders, Open, Outbound, Route};
 
 /// A publisher's messages are held until it drops this.
 pub enum Holder {
@@ -41,7 +41,9 @@ impl Holder {
 impl Outbound {
     /// Holds the message that was just published on `route`.
     pub fn hold(&mut self, route: &Route, holder: &Arc<Holder>) {
-        let holders = &mut self.last_batch(route).holders;
+        let Open { holders, refusable, receipt, .. } = self.last_batch(route);
+        // Waiting at a full session would only repeat the message for the other subscribers.
+        refusable.pop_if(|last| last.position + 1 == receipt.messages);
         if holders.last().is_none_or(|last| last.as_ptr() != Arc::as_ptr(holder)) {
             holders.push(Arc::downgrade(holder));
         }

@@ -4,6 +4,7 @@
 mod addressed;
 mod batch;
 mod dead_letters;
+mod dropped;
 mod held;
 mod lane;
 mod link;
@@ -22,7 +23,7 @@ pub use batch::{ChannelId, Deduplicating, Receipt};
 use batch::{Open, Sealed};
 use bellwether_admission::MessagePermit;
 use bellwether_cluster::dead_letter::Refused;
-use bellwether_cluster::metadata::is_dropped_copy;
+use bellwether_cluster::metadata::{DroppedPositions, is_dropped_copy};
 use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, QueueId, Seq};
@@ -33,6 +34,7 @@ use bellwether_shard::publish::{Dispatch, LeaderTerm, Leadership};
 use bellwether_shard::retry_floors::Generation;
 use bellwether_shard::telemetry::traces::{Parent, Traces};
 use dead_letters::DEAD_LETTER_TOKENS;
+use dropped::{Dropped, Refusables};
 pub use held::Holder;
 use lane::Lane;
 pub use link::Stamp;
@@ -69,8 +71,8 @@ pub trait Leaders {
         false
     }
     /// Sends an attempt. Returns `false` if the leader cannot be reached now.
-    /// `can_be_told` is whether a refusal would reach the sender.
-    fn send(&self, attempt: Dispatch, can_be_told: bool) -> bool;
+    /// With `dropped`, a full MQTT session's refusal would reach a sender.
+    fn send(&self, attempt: Dispatch, dropped: Option<&DroppedPositions>) -> bool;
 }
 
 /// One message to publish.
@@ -104,6 +106,7 @@ struct Pending {
     /// The queues that have not answered, plus the dead letters that are not stored yet.
     unanswered: u64,
     awaited: Vec<AwaitedPublish>,
+    dropped: Option<Dropped>,
     bytes: u64,
 }
 
@@ -242,6 +245,7 @@ impl Outbound {
             ids,
             terms,
             awaited,
+            refusable,
         }) = self.open[at].take()
         else {
             return;
@@ -256,7 +260,7 @@ impl Outbound {
         let keys = messages.encoded_keys().map_or(0, |keys| keys.len() as u64);
         let wrapped_bytes = wrapped.as_ref().map_or(0, |(_, block)| block.len() as u64);
         let id_bytes = ids.as_ref().map_or(0, |ids| size_of_val(&ids.entries[..]) as u64);
-        let added = keys + id_bytes + route.sender_bytes();
+        let added = keys + id_bytes + size_of_val(&refusable[..]) as u64 + route.sender_bytes();
         self.bytes += added;
         let bytes = messages.len() as u64 + added + wrapped_bytes + LANE_ENTRY_BYTES * unanswered;
         let sampled =
@@ -264,7 +268,8 @@ impl Outbound {
         let traced = sampled.into_iter().flatten().map(|(_, parent)| parent).collect();
         let finished =
             Finished { receipt, created_at: now, refusal: None, may_repeat: false, traced };
-        self.pending.insert(first.0, Pending { finished, unanswered, awaited, bytes });
+        self.pending
+            .insert(first.0, Pending { finished, unanswered, awaited, dropped: None, bytes });
         let batch = Arc::new(Sealed {
             route,
             first,
@@ -275,6 +280,7 @@ impl Outbound {
             wrapped,
             ids: ids.map(Arc::new),
             terms,
+            refusables: Refusables::of(refusable),
         });
         for queue in &batch.route.queues {
             let lane = self.lanes.entry(*queue).or_default();
@@ -363,7 +369,7 @@ impl Outbound {
                 ids: batch.ids.clone(),
                 is_retry: None,
             };
-            if !leaders.send(attempt, batch.can_be_told()) {
+            if !leaders.send(attempt, batch.refusables.as_ref().map(|it| &it.dropped)) {
                 return lane.back_off(now);
             }
             lane.sent(self.last_token);
@@ -418,8 +424,8 @@ impl Outbound {
         };
         if is_dropped_copy(queue, &error) {
             if let Some(batch) = lane.stored(token) {
-                let refusal = ErrorBody::not_done(ErrorCode::LimitReached, error.message);
-                self.answer(queue, &batch, Some(refusal));
+                self.note_dropped(&batch, error);
+                self.answer(queue, &batch, None);
             }
             return;
         }
@@ -496,10 +502,12 @@ impl Outbound {
         }
         pending.finished.refusal = pending.finished.refusal.take().or(refusal);
         if pending.unanswered == 0
-            && let Some(pending) = self.pending.remove(&first)
+            && let Some(mut pending) = self.pending.remove(&first)
         {
             self.bytes -= pending.bytes;
             pending.awaited.into_iter().for_each(AwaitedPublish::finish);
+            self.finished
+                .extend(pending.dropped.and_then(|it| it.split_off(&mut pending.finished)));
             self.finished.push(pending.finished);
             if self.pending.is_empty() {
                 self.pending.shrink_to(SPARE_LANES_MAX);

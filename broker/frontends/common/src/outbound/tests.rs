@@ -8,7 +8,9 @@ use bellwether_log::{Enqueue, ForgetProducers, ProducerSequence, Record};
 use bellwether_protocol::error::Outcome;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::topic_log;
 use bellwether_queue::{Admission, Queue};
+use bellwether_shard::publish::RunLimit;
 use bellwether_shard::retry_floors::RetryFloors;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -24,6 +26,8 @@ struct Cluster {
     is_stale: bool,
     stopped: Cell<Option<QueueId>>,
     in_flight: RefCell<Vec<Dispatch>>,
+    /// That of the last attempt.
+    dropped: RefCell<Option<DroppedPositions>>,
     queues: FxHashMap<QueueId, (Queue, Vec<u8>)>,
 }
 
@@ -53,7 +57,8 @@ impl Leaders for Cluster {
         Vec::new()
     }
 
-    fn send(&self, attempt: Dispatch, _: bool) -> bool {
+    fn send(&self, attempt: Dispatch, dropped: Option<&DroppedPositions>) -> bool {
+        self.dropped.replace(dropped.cloned());
         self.in_flight.borrow_mut().push(attempt);
         true
     }
@@ -489,4 +494,46 @@ fn a_link_keeps_a_message_whose_only_queue_beside_the_topic_log_is_deleted() {
         outbound.dispatch(now, &cluster);
         assert_eq!(finished(&mut outbound), [(1, is_confirmed)]);
     }
+}
+
+/// Publishes the tags 0 to 4 to a topic log in one batch, of which 2 is held. Returns whether each
+/// is confirmed after the log's broker has reported `dropped`.
+fn confirms_after_drops(dropped: Option<Vec<u64>>) -> Vec<bool> {
+    const HELD: u64 = 2;
+    let (cluster, now) = (Cluster::default(), Instant::now());
+    let mut outbound = Outbound::new(Arc::default());
+    let (key, log) = (RoutingKey::new("key").unwrap(), topic_log::id(1));
+    let route = Route::new(AddressPermit::OF_BROKER, topic_log::exchange_name(), key, vec![log]);
+    let route = Arc::new(Route { run_limit: Some(RunLimit::UNLIMITED), ..route });
+    let message = Message {
+        permit: MessagePermit::OF_BROKER,
+        headers: None,
+        properties: Properties::default(),
+        body: b"on",
+    };
+    let holder = Arc::new(Holder::AtAnyRefusal);
+    for tag in 0..5 {
+        outbound.publish(now, (CHANNEL, Some(tag)), &route, &message);
+        if tag == HELD {
+            outbound.hold(&route, &holder);
+        }
+    }
+    outbound.dispatch(now, &cluster);
+    let [attempt] = &cluster.in_flight.take()[..] else { panic!("one batch") };
+    if let Some(dropped) = dropped {
+        cluster.dropped.take().unwrap().set(dropped).unwrap();
+    }
+    let error = ErrorBody::unknown(ErrorCode::Rerouted, "a session is full");
+    outbound.handle_outcome(now, (attempt.token, Err(error)), &cluster);
+    assert_eq!(outbound.bytes(), 0);
+    let mut answers = finished(&mut outbound);
+    answers.sort_unstable();
+    answers.into_iter().map(|(_, is_confirmed)| is_confirmed).collect()
+}
+
+#[test]
+fn a_full_session_refuses_only_its_own_messages_of_a_batch_and_no_held_one() {
+    assert_eq!(confirms_after_drops(Some(vec![1, 2, 4])), [true, false, true, true, false]);
+    assert_eq!(confirms_after_drops(Some(vec![2])), [true; 5]);
+    assert_eq!(confirms_after_drops(None), [false, false, true, false, false]);
 }

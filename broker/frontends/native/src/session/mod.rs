@@ -14,7 +14,6 @@ use std::future::pending;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use bellwether_admission::{Admission, WayIn};
 use bellwether_cluster::auth::{Access, LoginProof};
@@ -560,7 +559,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             self.publisher.handle_duplicates(token, ranges);
         }
         if !events.outcomes.is_empty() {
-            self.publisher.handle_outcomes(Instant::now(), events.outcomes);
+            self.handle_outcomes(events.outcomes);
         }
         for (shard, input) in events.for_shards {
             self.service.shards.send(shard, input).await;

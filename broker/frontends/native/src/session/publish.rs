@@ -14,10 +14,11 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::hidden_headers::mark_as_copies;
 use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_protocol::names::ExchangeName;
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_routing::Targets;
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{
-    CachedRoute, CreditPolicy, Dispatch, Dispatcher, RouteCache, Stalled, TracedPublish,
+    CachedRoute, CreditPolicy, Dispatch, Dispatcher, RouteCache, RunLimit, Stalled, TracedPublish,
 };
 use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_shard::telemetry::traces::Parent;
@@ -57,6 +58,9 @@ pub(super) struct PublishState {
     /// The parked publishes have waited for the delay queue of the topic subscribers.
     awaited_delay_queue: bool,
     awaited_topic_log: bool,
+    /// A full MQTT session has refused a run. Later messages are refused singly, or else a resent
+    /// run would fill a slow session with its first messages again and again.
+    has_met_full_session: bool,
     bytes_open: u64,
     frames: Vec<BrokerFrame>,
     meter: RateMeter,
@@ -94,6 +98,7 @@ impl PublishState {
             enabling: None,
             awaited_delay_queue: false,
             awaited_topic_log: false,
+            has_met_full_session: false,
             bytes_open: 0,
             frames: Vec::new(),
             meter: RateMeter::default(),
@@ -235,6 +240,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             true => subscribers::delay(catalog, host, publish, runs),
             false => Ok(runs),
         };
+        let has_met_full_session = self.publishing.has_met_full_session;
+        let narrow = |limit: RunLimit, targets: &Targets| {
+            let reaches_sessions = targets.queues.iter().copied().any(is_topic_log_id);
+            if has_met_full_session && reaches_sessions { RunLimit::ONE_MESSAGE } else { limit }
+        };
         match route {
             Ok(CachedRoute::To(targets)) if is_delayed => {
                 let runs = |all: &Publish| delayed(all, vec![(messages, Targets::clone(&targets))]);
@@ -244,6 +254,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.publisher.publish_traced(now, publish, Ok(&targets), traced);
             }
             Ok(CachedRoute::InRuns(targets, most)) => {
+                let most = narrow(most, &targets);
                 let runs = |all: &Publish| delayed(all, most.split(all, messages, &targets));
                 self.publisher.publish_each(now, publish, runs, traced);
             }
@@ -265,8 +276,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                         counts.add(exchange, *count, to.queues.len(), publish.mandatory);
                         registration.inspect(|listed| listed.published_to(&to.queues));
                     }
-                    let cut = |(count, targets)| match catalog.run_limit(&targets) {
-                        Some(most) => most.split(publish, count, &targets),
+                    let cut = |(count, targets)| match catalog.native_run_limit(&targets) {
+                        Some(most) => narrow(most, &targets).split(publish, count, &targets),
                         None => vec![(count, targets)],
                     };
                     delayed(publish, runs.into_iter().flat_map(cut).collect())
@@ -437,6 +448,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         self.read_limiter.may_read()
     }
 
+    pub(super) fn handle_outcomes(&mut self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
+        let mut errors = outcomes.iter().filter_map(|(_, result)| result.as_ref().err());
+        self.publishing.has_met_full_session |= errors.any(|it| it.code == ErrorCode::Rerouted);
+        self.publisher.handle_outcomes(Instant::now(), outcomes);
+    }
+
     /// Sends pending publishes to their queues' leaders.
     pub(super) fn dispatch(&mut self) {
         let now = Instant::now();
@@ -458,7 +475,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 &mut self.publishing.dispatches,
                 &mut self.publisher,
                 &mut self.publishing.stalled,
-                |publish| self.service.catalog.apply_session_cap(publish),
+                |publish| self.service.catalog.apply_session_cap(publish, None),
             );
         }
     }
