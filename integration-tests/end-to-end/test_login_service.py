@@ -193,6 +193,19 @@ class ServiceForSlashes(ServiceTest):
         self.amqp().basic_publish("amq.topic", "state/valve", "closed")
         self.assertEqual(gauge.receive().payload, b"closed")
 
+    def test_a_denied_dotted_key_is_not_asked_again_without_a_subscriber(self):
+        self.mqtt("bystander").subscribe("unrelated")
+        self.change(denied={"logs.", "later"})
+        channel = self.amqp()
+        channel.basic_publish("amq.topic", "logs/daily", "first")
+        # A later denial that has expired shows that the earlier one has too.
+        self.assertFalse(self.mqtt("probe").try_subscribe("later"))
+        self.change(denied={"logs."})
+        eventually("the denials have expired", lambda: self.mqtt("probe").try_subscribe("later"))
+        channel.basic_publish("amq.topic", "logs/daily", "second")
+        keys = [it.get("routing_key") for _, it in self.service.requests]
+        self.assertEqual(keys.count("logs.daily"), 1)
+
     def test_an_overloaded_service_lets_no_slash_reach_a_subscriber(self):
         self.mqtt("valve").subscribe("cmd/#")
         self.change(slashless_status=503)
@@ -276,7 +289,7 @@ class Revocations(ServiceTest):
         def has_outlasted_a_failed_renewal():
             self.amqp().basic_publish("amq.topic", "state/valve", "open")
             self.assertEqual(gauge.receive().payload, b"open")
-            return renewals() > before + 1
+            return renewals() > before + 2
 
         eventually("the allow is in its grace", has_outlasted_a_failed_renewal)
 

@@ -43,6 +43,8 @@ pub enum Wait<'a> {
     ForAnswer,
     /// It goes on under an expired `allow`, if the renewal is slow.
     Briefly,
+    /// Like `Briefly`, for a check whose denial refuses nothing. That denial lasts for `cache-ttl`.
+    BrieflyUnlessDenied,
     /// It only notes its question, and passes. Its result must not be used.
     Collect(&'a Questions),
 }
@@ -151,7 +153,7 @@ impl Answers {
 
     pub async fn get(self: &Arc<Self>, question: Question) -> Answer {
         let key = key_of(&question);
-        match self.next_step(key, &question, false) {
+        match self.next_step(key, &question, Wait::ForAnswer) {
             Step::Use(answer) => answer,
             Step::Ask(limit, fallback) => {
                 let answers = Arc::clone(self);
@@ -173,8 +175,7 @@ impl Answers {
             }
             return cached;
         }
-        let (limit, fallback) = match self.next_step(key, &question, matches!(wait, Wait::Briefly))
-        {
+        let (limit, fallback) = match self.next_step(key, &question, wait) {
             Step::Use(answer) => return Some(answer),
             Step::Ask(limit, fallback) => (limit, fallback),
         };
@@ -190,14 +191,20 @@ impl Answers {
         Some(thread.and_then(block).unwrap_or(fallback))
     }
 
-    fn next_step(&self, key: Key, question: &Question, is_publish: bool) -> Step {
+    fn next_step(&self, key: Key, question: &Question, wait: Wait<'_>) -> Step {
         let (now, is_down) = (Instant::now(), self.client.is_down());
-        let limit = self.client.timeout() * question.requests_max() + REFUSAL_LIFETIME;
+        let limit = self.client.timeout() * question.rounds_max() + REFUSAL_LIFETIME;
         let mut entries = self.entries();
         let known = entries.get(&key);
-        if let Some(answer) = known.filter(|answer| now < answer.expires_at) {
+        let keeps_denial = matches!(wait, Wait::BrieflyUnlessDenied);
+        let is_current = |answer: &Answer| {
+            let is_kept = keeps_denial && matches!(answer.is_allowed(), Ok(false));
+            now < answer.expires_at + if is_kept { self.ttl } else { Duration::ZERO }
+        };
+        if let Some(answer) = known.filter(is_current) {
             return Step::Use(answer);
         }
+        let is_publish = matches!(wait, Wait::Briefly | Wait::BrieflyUnlessDenied);
         let usable = known.filter(|_| is_publish || is_down);
         let Some((old, extended)) = usable.zip(usable.and_then(|it| it.extended(REFUSAL_LIFETIME)))
         else {

@@ -137,9 +137,9 @@ impl Question {
         Question { forms: Some(Box::new(forms)), ..self }
     }
 
-    /// The most requests that its verdict takes.
-    pub fn requests_max(&self) -> u32 {
-        if self.forms.is_some() { slashes::REQUESTS_MAX } else { 1 }
+    /// The most requests in a row that its verdict takes.
+    pub fn rounds_max(&self) -> u32 {
+        if self.forms.is_some() { slashes::ROUNDS_MAX } else { 1 }
     }
 
     /// Adds a parameter, unless its value is `None`.
@@ -280,7 +280,7 @@ impl Client {
     }
 
     /// The name of a refused login is not logged, because people type their password there.
-    fn log_denial(&self, question: &Question, verdict: &Verdict) {
+    pub fn log_denial(&self, question: &Question, verdict: &Verdict) {
         let explanation = verdict.explanation();
         let mut logged_at = self.denial_logged_at.lock().unwrap_or_else(PoisonError::into_inner);
         if explanation.is_empty() || logged_at.is_some_and(|at| at.elapsed() < DENIAL_LOG_INTERVAL)

@@ -79,9 +79,13 @@ impl Rights {
         exchange: &str,
         key: &str,
         forms: &KeyForms<String>,
+        is_unwanted: bool,
     ) -> Result<Option<ErrorBody>, ErrorBody> {
         let Some(service) = &user.identity.service else { return Ok(None) };
-        let (_, wait) = self.asking(Operation::Publish);
+        let wait = match self.asking(Operation::Publish) {
+            (_, Wait::Briefly) if is_unwanted => Wait::BrieflyUnlessDenied,
+            (_, wait) => wait,
+        };
         let verdict = service.permits_slashes(wait, self.host_name(), exchange, key, forms);
         if verdict.map_err(service_unavailable)? {
             return Ok(None);

@@ -41,7 +41,8 @@ impl Rights {
             return Ok(true);
         }
         let is_wanted = || log.map_or(Some(false), |log| catalog.is_wanted(&[log], [key], None));
-        let mut refusal = match self.evaded_refusal(exchange, key) {
+        let is_unwanted = asks_service && is_wanted() == Some(false);
+        let mut refusal = match self.evaded_refusal(exchange, key, is_unwanted) {
             Ok(Some(refusal)) => refusal,
             Ok(None) => return Ok(false),
             Err(_) if is_wanted() == Some(false) => return Ok(true),
@@ -60,6 +61,7 @@ impl Rights {
         &self,
         exchange: &ExchangeName,
         key: &RoutingKey,
+        is_unwanted: bool,
     ) -> Result<Option<ErrorBody>, ErrorBody> {
         let with = |separator: &str| {
             self.permission_spelling(&key.as_str().replace('/', separator)).into_owned()
@@ -67,7 +69,13 @@ impl Rights {
         let forms = KeyForms { dotted: with("."), controls: CONTROL_SEPARATORS.map(with) };
         if let Some(outside) = self.outside() {
             let published = self.permission_spelling(key.as_str());
-            return self.outside_refusal_of_forms(outside, exchange.as_str(), &published, &forms);
+            return self.outside_refusal_of_forms(
+                outside,
+                exchange.as_str(),
+                &published,
+                &forms,
+                is_unwanted,
+            );
         }
         let check = |form: &String| self.check_stored_key(Operation::Publish, exchange, form);
         let is_evaded = |_: &ErrorBody| forms.controls.iter().any(|form| check(form).is_ok());
@@ -114,7 +122,7 @@ mod tests {
             let access = Access::new(Some(Arc::new(user)), host);
             let key = RoutingKey::new(key).unwrap();
             access.rights().check_topic(Operation::Publish, &exchange, &key).unwrap();
-            let refusal = access.rights().evaded_refusal(&exchange, &key).unwrap();
+            let refusal = access.rights().evaded_refusal(&exchange, &key, false).unwrap();
             assert_eq!(refusal.is_some(), is_evaded, "{write} {key}");
         }
     }
