@@ -190,10 +190,15 @@ class OneBroker(FullTenantTest):
             self.assertEqual([send(number) for number in range(5)], [True] * 3 + [False] * 2)
             self.assertTrue(send(5, "other"))
             self.assertFalse(sender.publish("alarm", "6"))
-            with self.assertRaisesRegex(AssertionError, "length limit"):
-                self.cli("publish", "--exchange", "amq.topic", "--key", "alarm", "7")
+            # The second command is a resend, which the log has already.
+            for _ in range(2):
+                with self.assertRaisesRegex(AssertionError, "length limit"):
+                    self.cli("publish", "--exchange=amq.topic", "--key=alarm", "--producer=p", "--next=1", "7")
         with self.device("full") as device:
             self.assertEqual([device.receive().payload for _ in range(3)], [b"0", b"1", b"2"])
+            device.subscribe("alarm")
+            self.cli("publish", "--exchange=amq.topic", "--key=alarm", "7")
+            self.assertEqual(device.receive().payload, b"7")
 
     def test_a_rejecting_cap_refuses_no_other_message_of_a_burst(self):
         self.cli("operator-policy", "set", "cap", ".*", "--max-length=3", "--overflow=reject-publish")

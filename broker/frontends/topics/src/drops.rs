@@ -45,20 +45,36 @@ struct LogEnd {
 #[derive(Default)]
 struct Record {
     /// The last drop of each fingerprint.
-    at: HashMap<u64, Instant>,
+    drops: HashMap<u64, LastDrop>,
     forgotten_up_to: Option<Instant>,
+}
+
+struct LastDrop {
+    at: Instant,
+    /// The sessions have since taken an equal message.
+    is_superseded: bool,
 }
 
 impl Drops {
     pub fn add(&self, content: &Content, now: Instant) {
         let record = &mut *lock(&self.record);
-        if record.at.len() >= DROPS_MAX {
-            let mut times = Vec::from_iter(record.at.values().copied());
+        if record.drops.len() >= DROPS_MAX {
+            let mut times = Vec::from_iter(record.drops.values().map(|it| it.at));
             let (_, median, _) = times.select_nth_unstable(DROPS_MAX / 2);
-            record.at.retain(|_, at| at > median);
+            record.drops.retain(|_, it| it.at > *median);
             record.forgotten_up_to = Some(*median);
         }
-        record.at.insert(fingerprint(content), now);
+        record.drops.insert(fingerprint(content), LastDrop { at: now, is_superseded: false });
+    }
+
+    /// Notes a message that no session has dropped.
+    pub fn note_taken(&self, content: &Content) {
+        let drops = &mut lock(&self.record).drops;
+        if !drops.is_empty()
+            && let Some(last) = drops.get_mut(&fingerprint(content))
+        {
+            last.is_superseded = true;
+        }
     }
 
     /// Notes that the hub has applied the records below `offset`.
@@ -67,11 +83,14 @@ impl Drops {
     }
 
     /// The indexes of the messages that may have been dropped. Equal messages cannot be told apart,
-    /// so the drop of one counts for all that were in flight.
+    /// so the drop of one counts for all that were in flight. The log confirms a resend without a new
+    /// record, so an earlier drop counts too, unless it is superseded.
     fn positions_in(&self, fingerprints: &[u64], sent_at: Instant) -> Vec<u64> {
         let record = lock(&self.record);
         let may_be_dropped = |fingerprint: &u64| {
-            record.at.get(fingerprint).copied().max(record.forgotten_up_to) >= Some(sent_at)
+            let last = record.drops.get(fingerprint);
+            last.is_some_and(|it| !it.is_superseded || it.at >= sent_at)
+                || record.forgotten_up_to >= Some(sent_at)
         };
         let dropped = (0..).zip(fingerprints).filter(|(_, it)| may_be_dropped(it));
         dropped.map(|(position, _)| position).collect()
@@ -154,6 +173,8 @@ async fn read_up_to(hub: &Hub, time: Instant) -> Option<()> {
 }
 
 /// Asks the leader, which has applied whatever it has confirmed. Callers share a request.
+/// A command in the log could not replace it: after a failover, commands wait behind the resent
+/// messages, which wait for this answer.
 async fn end_after(hub: &Hub, time: Instant) -> Result<u64, ErrorBody> {
     let mut last_end = hub.drops.last_end.lock().await;
     if let Some(end) = last_end.filter(|end| end.asked_at >= time) {
@@ -196,12 +217,14 @@ mod tests {
         let includes =
             |number, sent| drops.positions_in(&[fingerprint(&numbered(number))], at(sent)) == [0];
         drops.add(&numbered(1), at(1));
+        assert!(includes(1, 2), "a resend gets the original's refusal");
+        drops.note_taken(&numbered(1));
         assert_eq!([includes(1, 0), includes(1, 2), includes(0, 0)], [true, false, false]);
 
         for number in 2..=DROPS_MAX + 1 {
             drops.add(&numbered(number), at(number));
         }
-        assert!(lock(&drops.record).at.len() <= DROPS_MAX / 2);
+        assert!(lock(&drops.record).drops.len() <= DROPS_MAX / 2);
         assert_eq!([includes(1, 0), includes(0, DROPS_MAX)], [true, false]);
     }
 }

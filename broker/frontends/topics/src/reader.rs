@@ -183,8 +183,10 @@ impl Reader<'_> {
                 self.handle(effect, &table, &limits);
             };
             machine.apply(record, &mut handle).map_err(failure)?;
-            if let Some(content) = watched.filter(|_| has_dropped) {
-                hub.drops.add(&content, Instant::now());
+            match watched {
+                Some(content) if has_dropped => hub.drops.add(&content, Instant::now()),
+                Some(content) => hub.drops.note_taken(&content),
+                None => {}
             }
             if bytes >= TURN_BYTES_MAX || began.elapsed() >= TURN_MAX {
                 break true;

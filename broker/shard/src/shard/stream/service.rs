@@ -17,6 +17,7 @@ use bellwether_protocol::names::CursorName;
 use bellwether_protocol::names::QueueName;
 use bellwether_protocol::peer::ReaderReport;
 use bellwether_protocol::stream::CURSORS_MAX;
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::LeaderOptions;
 
 use super::attach::Attaches;
@@ -168,7 +169,11 @@ impl Service for Stream {
             }
             Request::Counts { reply, .. } => {
                 let (ready, consumers) = (log.machine().retained(), self.consumer_count());
-                let known = log.check_leads(ctx).and_then(|()| log.check_takeover_is_over());
+                // Nobody counts a topic log's readers, and confirms may be waiting for its end.
+                let known = match log.check_leads(ctx) {
+                    Ok(()) if !is_topic_log_id(log.id()) => log.check_takeover_is_over(),
+                    leads => leads,
+                };
                 let stream_end = log.machine().stream_offsets().end.0;
                 let counts = RelayCounts { ready, consumers, has_demand: false, stream_end };
                 send_reply(reply, known.map(|()| counts));
