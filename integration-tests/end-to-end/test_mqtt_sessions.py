@@ -248,6 +248,20 @@ class Draining(SessionTest):
         self.assertEqual(self.retained(), ["news/1"])
 
 
+class CappedFailover(SessionTest):
+    brokers = 3
+
+    def test_a_rejecting_cap_stays_exact_through_a_failover(self) -> None:
+        self.cli("operator-policy", "set", "cap", ".*", "--max-length=3", "--overflow=reject-publish")
+        self.leave_session("full")
+        leader = eventually("it has a leader", lambda: self.cli("queue", "describe", LOG)["leader"])
+        sender = self.connect("sender", url=self.cluster.broker(leader % 3 + 1).mqtt_url)
+        self.cluster.kill(leader)
+        confirms = sender.publish_burst((topic, str(it)) for it in range(8) for topic in ("news", "other"))
+        self.assertEqual(confirms[0::2], [True] * 3 + [False] * 5)
+        self.assertEqual(confirms[1::2], [True] * 8)
+
+
 class TwoBrokers(SessionTest):
     brokers = 2
 
