@@ -15,6 +15,7 @@ mod compaction;
 mod contents;
 mod delayed_wills;
 mod discards;
+mod drop_record;
 mod drops;
 mod feed;
 mod hub;
@@ -252,8 +253,11 @@ impl TopicSubscribers for Hubs {
         log.is_some_and(|log| log.hub.machine().has_session(client_id))
     }
 
-    fn watch_for_drops(&self, publish: &mut QueuePublish, dropped: DroppedPositions) {
-        // Without a slot, the log is younger than one round of the monitor.
+    fn watch_for_drops(self: Arc<Self>, publish: &mut QueuePublish, dropped: DroppedPositions) {
+        // A broker that has just started may get a publish before its monitor has found the log.
+        if !lock(&self.slots).contains_key(&publish.queue) {
+            self.discover();
+        }
         if let Some(slot) = lock(&self.slots).get(&publish.queue) {
             drops::watch(slot.subscribe(), publish, dropped);
         }

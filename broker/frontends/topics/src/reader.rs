@@ -183,10 +183,8 @@ impl Reader<'_> {
                 self.handle(effect, &table, &limits);
             };
             machine.apply(record, &mut handle).map_err(failure)?;
-            match watched {
-                Some(content) if has_dropped => hub.drops.add(&content, Instant::now()),
-                Some(content) => hub.drops.note_taken(&content),
-                None => {}
+            if let Some(content) = watched {
+                hub.drops.note(&content, has_dropped);
             }
             if bytes >= TURN_BYTES_MAX || began.elapsed() >= TURN_MAX {
                 break true;

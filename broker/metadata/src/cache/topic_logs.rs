@@ -44,7 +44,7 @@ pub trait TopicSubscribers: Send + Sync {
     }
 
     /// Makes a publish to a topic log fail with [`is_dropped_copy`] if a full session drops it.
-    fn watch_for_drops(&self, _publish: &mut QueuePublish, _dropped: DroppedPositions) {}
+    fn watch_for_drops(self: Arc<Self>, _publish: &mut QueuePublish, _dropped: DroppedPositions) {}
 
     /// Changes soon after a subscription was added to any topic log.
     fn version(&self) -> u64;
