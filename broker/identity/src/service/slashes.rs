@@ -1,5 +1,5 @@
-//! The check of a routing key with slashes, which subscribers get as if it had dots. It takes several
-//! requests but has one verdict, which is cached and outlasts an outage like any other.
+//! The check of a routing key with slashes, which subscribers get as if it had dots. It takes
+//! several requests but has one verdict, which is cached and outlasts an outage like any other.
 
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ pub(super) async fn ask(
     if let Some(allow @ Verdict::Allow { .. }) = dotted {
         return Ok(allow);
     }
-    // A service that is down, or that has revoked the user, does not allow the published key either.
+    // A service that is down, or that has revoked the user, no longer allows the published key.
     let [first, second] = &forms.controls;
     let (first, second, again) =
         tokio::join!(probe(client, first), probe(client, second), probe(client, published));
