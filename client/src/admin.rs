@@ -15,23 +15,22 @@ pub use crate::scheduled::Selection;
 pub use crate::search::{MessageFilter, Search, SearchPage};
 pub use crate::upgrade::FinalizedUpgrade;
 pub use bellwether_protocol::client::{
-    AbsentBroker, Account, AccountUpdate, AffectedQueues, AmqpDeclaration, ApplyTo, Attention,
-    Backlog, BalanceReport, Basis, BrokerStatus, BrokerUsage, ClusterStatus, CommittedNote,
-    Component, CopyHealth, CopyRole, CopyStatus, CursorSummary, Drain, DryRun, ElectionReport,
-    ExchangeDetails, ExchangeSummary, FollowerHealth, Grant, HealthReport, InvalidBasis,
-    LiveBroker, MoveDetail, MoveKind, MoveProgress, Moved, MovedMessage, Number, NumberOf,
-    Parameter, Permissions, Placement, PlacementChange, PlannedMove, Policy, PolicyDetails,
-    PolicyOptions, Put, PutOutcome, QueueCondition, QuotaKind, QuotaUsage, Recover, ReplicaDetail,
-    ReplicaRole, ReplicaStatus, Resigned, RetainedMessage, SalvageReport, ScheduledMessage,
-    ScheduledPage, SessionSummary, StoppedCopy, StoppedReplica, StreamReport, Stuck, StuckQueues,
-    TaintCleared, TaintNote, TopicPage, TopicPermission, TopicQuery, TopicTotals, TopologyQuery,
-    Troubled, UserSummary, UserTag, VirtualHostOptions, VirtualHostSummary, limit, tag,
+    AbsentBroker, Account, AccountUpdate, AffectedQueues, AmqpDeclaration, ApplyTo, Backlog,
+    BalanceReport, Basis, BrokerStatus, BrokerUsage, ClusterStatus, CommittedNote, Component,
+    CursorSummary, Drain, DryRun, ElectionReport, ExchangeDetails, ExchangeSummary, FollowerHealth,
+    Grant, HealthReport, InvalidBasis, LiveBroker, MoveDetail, MoveKind, MoveProgress,
+    MovedMessage, Parameter, Permissions, Placement, PlacementChange, PlannedMove, Policy,
+    PolicyDetails, PolicyOptions, Put, PutOutcome, QueueCondition, QuotaKind, QuotaUsage, Recover,
+    ReplicaDetail, ReplicaRole, ReplicaStatus, Resigned, RetainedMessage, SalvageReport,
+    ScheduledMessage, ScheduledPage, SessionSummary, StoppedReplica, StreamReport, Stuck,
+    StuckQueues, TaintCleared, TaintNote, TopicPage, TopicPermission, TopicQuery, TopicTotals,
+    TopologyQuery, UserSummary, UserTag, VirtualHostOptions, VirtualHostSummary, limit, tag,
 };
 pub use bellwether_protocol::error::BrokerAddress;
 pub use bellwether_protocol::error::ErrorBody;
 pub use bellwether_protocol::frame::{FrameError, Problem};
 pub use bellwether_protocol::ids::{
-    BrokerIncarnation, BrokerLife, ClusterId, Epoch, Incarnation, Member, Offset, QueueId, StoreId,
+    BrokerIncarnation, ClusterId, Epoch, Incarnation, Member, Offset, QueueId, StoreId,
 };
 pub use bellwether_protocol::ids::{ConsumerHandle, OffsetRange};
 pub use bellwether_protocol::names::{CursorName, ParameterName, PolicyName, UserName};

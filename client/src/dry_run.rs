@@ -1,6 +1,6 @@
 //! Asking a broker whether it would refuse an operation.
 
-use bellwether_protocol::client::{DryRun, Number, Request, Response};
+use bellwether_protocol::client::{DryRun, QuotaUsage, Request, Response};
 
 use crate::client::Client;
 use crate::error::{CallError, QueryError, unexpected};
@@ -11,7 +11,7 @@ use crate::error::{CallError, QueryError, unexpected};
 pub enum DryRunAnswer {
     /// The broker would accept the operation. Holds the quotas that apply to it but that
     /// [`Client::count_objects`] does not list.
-    Accepted(Vec<Number>),
+    Accepted(Vec<QuotaUsage>),
     /// The broker would refuse the operation, for this reason.
     Refused(String),
     /// The broker runs a version without dry runs.

@@ -352,7 +352,7 @@ operation_error! {
     }
 }
 
-/// [`Mover::move_to`](crate::Mover::move_to) did not complete.
+/// [`Mover::move_to`](crate::admin::Mover::move_to) did not complete.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}{why}", if *moved > 0 { format!("{moved} were moved, and then: ") } else { String::new() })]
 pub struct MoveError {

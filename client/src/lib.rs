@@ -133,27 +133,8 @@ mod typed;
 mod upgrade;
 mod users;
 
-// Released programs import these from the root.
-#[doc(hidden)]
-pub use admin::{
-    AbsentBroker, Account, AccountUpdate, AffectedQueues, AmqpDeclaration, ApplyTo, Attention,
-    Backlog, BalanceReport, Basis, BrokerAddress, BrokerIncarnation, BrokerLife, BrokerStatus,
-    BrokerUsage, BrowsedMessage, Browser, ClusterId, ClusterStatus, CommittedNote, Component,
-    CopyHealth, CopyRole, CopyStatus, Credentials, CursorName, CursorSummary, Drain, DrainError,
-    DryRun, DryRunAnswer, ElectionReport, Epoch, ExchangeDetails, ExchangeSummary,
-    FinalizedUpgrade, FollowerHealth, Grant, Group, Groups, HashAlgorithm, HealthReport,
-    Incarnation, InvalidBasis, InvalidPassword, InvalidSecret, LiveBroker, ManageError, Member,
-    MessageFilter, MoveDetail, MoveError, MoveFailure, MoveKind, MoveProgress, Moved, MovedMessage,
-    Mover, Number, NumberOf, Offset, Parameter, ParameterName, Password, PasswordHash, PauseError,
-    Permissions, PlaceError, Placement, PlacementChange, PlannedMove, Policy, PolicyDetails,
-    PolicyError, PolicyName, PolicyOptions, Put, PutOutcome, QueueCondition, QueueId, QuotaKind,
-    QuotaUsage, Recover, RecoverError, ReplicaDetail, ReplicaRole, ReplicaStatus, Resigned,
-    RetainedMessage, SalvageReport, ScheduledMessage, ScheduledPage, Search, SearchPage, Secret,
-    Selection, SessionSummary, SettingError, StoppedCopy, StoppedReplica, StoreId, StreamReport,
-    Stuck, StuckQueues, TaintCleared, TaintNote, TopicPage, TopicPermission, TopicQuery,
-    TopicTotals, TopologyQuery, Troubled, UpgradeError, UserError, UserName, UserSummary, UserTag,
-    VirtualHostOptions, VirtualHostSummary, limit, tag,
-};
+#[doc(no_inline)]
+pub use admin::{MessageFilter, Policy, PolicyName, PolicyOptions, Selection};
 pub use bellwether_protocol::arguments::{
     Argument, Arguments, InvalidArguments, MatchMode, Real, X_MATCH,
 };

@@ -235,7 +235,7 @@ impl Message {
     }
 
     /// Sets already encoded headers byte for byte, such as those of a
-    /// [`BrowsedMessage`](crate::BrowsedMessage).
+    /// [`BrowsedMessage`](crate::admin::BrowsedMessage).
     ///
     /// # Errors
     /// Fails if the headers are malformed or too large.

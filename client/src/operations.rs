@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bellwether_protocol::client::stats::{BlockedTransfer, BrokerConditions};
 use bellwether_protocol::client::{
-    Attention, ClusterStatus, Drain, ElectionReport, MoveProgress, Number, PlannedMove,
-    QueueCondition, QueueSummary, Recover, ReplicaStatus, Request, Response, SalvageReport,
-    SalvageRequest, Stuck, Troubled,
+    AffectedQueues, ClusterStatus, Drain, ElectionReport, HealthReport, MoveProgress, PlannedMove,
+    QueueCondition, QueueSummary, QuotaUsage, Recover, ReplicaStatus, Request, Response,
+    SalvageReport, SalvageRequest, Stuck,
 };
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{BrokerId, ClusterId, Epoch, Offset};
@@ -123,7 +123,7 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`QueryError`].
-    pub async fn count_objects(&self) -> Result<Vec<Number>, QueryError> {
+    pub async fn count_objects(&self) -> Result<Vec<QuotaUsage>, QueryError> {
         match self.call(Request::CountObjects).await? {
             Response::Counted(numbers) => Ok(numbers),
             other => Err(unexpected(&other).into()),
@@ -216,7 +216,7 @@ impl Client {
         broker: &BrokerAddress,
         limit: u32,
         timeout: Duration,
-    ) -> Result<Attention, QueryError> {
+    ) -> Result<HealthReport, QueryError> {
         match self.cluster.call_broker(broker, Request::Attention { limit }, timeout).await? {
             Response::Attention(attention) => Ok(*attention),
             other => Err(unexpected(&other).into()),
@@ -251,7 +251,7 @@ impl Client {
         broker: &BrokerAddress,
         limit: u32,
         timeout: Duration,
-    ) -> Result<Troubled, QueryError> {
+    ) -> Result<AffectedQueues, QueryError> {
         match self.cluster.call_broker(broker, Request::IndexOverruns { limit }, timeout).await? {
             Response::IndexOverruns(queues) => Ok(queues),
             other => Err(unexpected(&other).into()),
@@ -280,7 +280,7 @@ impl Client {
         broker: &BrokerAddress,
         limit: u32,
         timeout: Duration,
-    ) -> Result<Attention, QueryError> {
+    ) -> Result<HealthReport, QueryError> {
         self.health_report(broker, limit, timeout).await
     }
 
@@ -321,7 +321,7 @@ impl Client {
     }
 
     /// Previews the salvage of a queue that has no whole replica, or performs the `accepted`
-    /// preview. Send it to a broker whose replica [is damaged](crate::CopyStatus::is_damaged), and
+    /// preview. Send it to a broker whose replica [is damaged](crate::admin::ReplicaDetail::is_damaged), and
     /// to the leader if there is one. It reads the queue on all brokers, so `timeout` must allow
     /// for the queue's size.
     ///

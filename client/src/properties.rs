@@ -58,7 +58,7 @@ impl MessageProperties {
     }
 
     /// The properties in encoded headers, such as those of
-    /// [`BrowsedMessage::encoded_headers`](crate::BrowsedMessage::encoded_headers).
+    /// [`BrowsedMessage::encoded_headers`](crate::admin::BrowsedMessage::encoded_headers).
     ///
     /// # Errors
     /// If the headers are malformed.

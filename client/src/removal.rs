@@ -12,7 +12,7 @@ use crate::scheduled::partly_done;
 
 /// # Administration: removing messages
 impl Client {
-    /// Removes the messages that a [`Search`](crate::Search) with this `basis` found at `offsets`,
+    /// Removes the messages that a [`Search`](crate::admin::Search) with this `basis` found at `offsets`,
     /// and returns their number. Skips those that a consumer holds or that are gone. A removed
     /// message counts as settled, and is not dead-lettered.
     ///

@@ -1,8 +1,9 @@
 //! Whether a retry can help, for the errors that do not share the operations' common form.
 
+use crate::admin::MoveError;
 use crate::{
-    ConnectError, DecodeError, EncodeError, FlushError, InvalidMessage, MoveError, PublishError,
-    ReadError, RequestError, SettleError,
+    ConnectError, DecodeError, EncodeError, FlushError, InvalidMessage, PublishError, ReadError,
+    RequestError, SettleError,
 };
 
 impl ConnectError {

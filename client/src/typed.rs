@@ -5,7 +5,8 @@ use bellwether_protocol::headers::InvalidHeaders;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{BrowsedMessage, Delivery, InvalidMessage, Message, MessageProperties, Reply};
+use crate::admin::BrowsedMessage;
+use crate::{Delivery, InvalidMessage, Message, MessageProperties, Reply};
 
 /// The content type that [`Message::msgpack`] sets.
 pub const MSGPACK: &str = "application/msgpack";

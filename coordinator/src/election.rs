@@ -1,7 +1,7 @@
 //! Leader election rules: who is electable, and the queue state that an election, a resignation or
 //! a handover writes. These are pure functions; the replication crate decides when to use them.
 
-use bellwether_protocol::ids::{BrokerLife, Member};
+use bellwether_protocol::ids::{BrokerIncarnation, Member};
 
 use crate::records::{Election, LeaderHistory, QueueState, Resignation, Trigger, truncate_reason};
 
@@ -26,7 +26,7 @@ pub fn is_electable(state: &QueueState, member: Member) -> bool {
 /// [`NotInSync`] if `member` is not electable.
 pub fn elected(
     state: &QueueState,
-    me: BrokerLife,
+    me: BrokerIncarnation,
     member: Member,
     dead: impl Fn(&Member) -> bool,
 ) -> Result<QueueState, NotInSync> {
@@ -114,7 +114,7 @@ pub fn with_election_recorded(
 /// [`NotInSync`] if `member` is not electable.
 pub fn handed_over(
     state: &QueueState,
-    to: BrokerLife,
+    to: BrokerIncarnation,
     member: Member,
 ) -> Result<QueueState, NotInSync> {
     assert_eq!(to.broker, member.broker, "the incarnation belongs to the member's broker");
@@ -134,7 +134,7 @@ pub fn was_handed_over(state: &QueueState) -> bool {
 }
 
 /// Clears `given_up`, because reports from an older epoch are ignored anyway.
-fn next_epoch(state: &QueueState, leader: BrokerLife) -> QueueState {
+fn next_epoch(state: &QueueState, leader: BrokerIncarnation) -> QueueState {
     QueueState {
         epoch: state.epoch.next(),
         leader: Some(leader),
@@ -154,8 +154,11 @@ mod tests {
         Member { broker: BrokerId(broker), store: StoreId(Uuid::from_u128(u128::from(broker))) }
     }
 
-    fn incarnation_of(broker: u32) -> BrokerLife {
-        BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(100 + u64::from(broker)) }
+    fn incarnation_of(broker: u32) -> BrokerIncarnation {
+        BrokerIncarnation {
+            broker: BrokerId(broker),
+            incarnation: Incarnation(100 + u64::from(broker)),
+        }
     }
 
     fn state(isr: &[u32], min_isr: u8) -> QueueState {

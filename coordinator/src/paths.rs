@@ -41,7 +41,7 @@
 
 use std::borrow::Cow;
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Incarnation, QueueId};
 use bellwether_protocol::names::{ExchangeName, QueueName, UserName, VirtualHost};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use uuid::Uuid;
@@ -97,7 +97,7 @@ impl Path {
 pub enum PathKind {
     Cluster,
     BrokerId(BrokerId),
-    LiveBroker(BrokerLife),
+    LiveBroker(BrokerIncarnation),
     Drained(BrokerId),
     Store(BrokerId),
     Name(VirtualHost, QueueName),
@@ -153,7 +153,7 @@ pub fn live_brokers() -> Path {
 }
 
 #[must_use]
-pub fn live_broker(incarnation: BrokerLife) -> Path {
+pub fn live_broker(incarnation: BrokerIncarnation) -> Path {
     live_brokers().child(&incarnation.to_string())
 }
 
@@ -489,10 +489,10 @@ pub fn parse_broker_id(segment: &str) -> Option<BrokerId> {
 
 /// Parses the name of a child of [`live_brokers`].
 #[must_use]
-pub fn parse_incarnation(segment: &str) -> Option<BrokerLife> {
+pub fn parse_incarnation(segment: &str) -> Option<BrokerIncarnation> {
     let (id, incarnation) = segment.split_once('.')?;
     let incarnation = Incarnation(u64::from_str_radix(incarnation, 16).ok()?);
-    let broker_incarnation = BrokerLife { broker: parse_broker_id(id)?, incarnation };
+    let broker_incarnation = BrokerIncarnation { broker: parse_broker_id(id)?, incarnation };
     (broker_incarnation.to_string() == segment).then_some(broker_incarnation)
 }
 
@@ -605,7 +605,7 @@ mod tests {
     #[test]
     fn every_path_parses_back_to_its_kind() {
         let id = QueueId(Uuid::from_u128(0x3f00_0000_0000_4000_8000_0000_0000_0001));
-        let incarnation = BrokerLife { broker: BrokerId(7), incarnation: Incarnation(0xab) };
+        let incarnation = BrokerIncarnation { broker: BrokerId(7), incarnation: Incarnation(0xab) };
         let cases = [
             (cluster(), PathKind::Cluster),
             (controller(), PathKind::Controller),

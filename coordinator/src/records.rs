@@ -41,7 +41,7 @@ use bellwether_protocol::deduplication::Deduplication;
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, ClusterId, Epoch, Incarnation, Member, QueueId, StoreId,
+    BrokerId, BrokerIncarnation, ClusterId, Epoch, Incarnation, Member, QueueId, StoreId,
 };
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
@@ -77,7 +77,7 @@ pub const fn format_of(feature_level: u32) -> u32 {
 /// `/brokers/live/<id>.<incarnation>` and `/brokers/ids/<id>`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerRecord {
-    pub incarnation: BrokerLife,
+    pub incarnation: BrokerIncarnation,
     pub store: StoreId,
     /// The address for clients.
     pub client_address: String,
@@ -268,7 +268,7 @@ pub struct DrainRecord {
 /// `/controller`: the broker that rebalances replicas and leaders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerRecord {
-    pub incarnation: BrokerLife,
+    pub incarnation: BrokerIncarnation,
     pub unknown: UnknownFields,
 }
 
@@ -316,7 +316,7 @@ pub struct QueueDefinition {
     /// Set if an AMQP client declared the queue.
     pub amqp: Option<AmqpDeclaration>,
     /// For an ephemeral queue, the incarnation whose connection owns it.
-    pub owner: Option<BrokerLife>,
+    pub owner: Option<BrokerIncarnation>,
     /// The delivery limit in `limits` is a default that nobody chose. As stored, this is set only
     /// for native queues; an AMQP queue's arguments tell.
     pub default_delivery_limit: bool,
@@ -402,7 +402,7 @@ pub struct AmqpDeclaration {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueState {
     pub epoch: Epoch,
-    pub leader: Option<BrokerLife>,
+    pub leader: Option<BrokerIncarnation>,
     /// The in-sync replicas, in replica set order.
     pub isr: Vec<Member>,
     pub min_isr: u8,

@@ -80,7 +80,7 @@ pub fn stuck(brokers: &[BrokerView], queues: &[QueueView<'_>]) -> Vec<Stuck> {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_protocol::ids::{BrokerLife, Epoch, Incarnation};
+    use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Incarnation};
     use uuid::Uuid;
 
     use super::*;
@@ -95,7 +95,10 @@ mod tests {
     fn state(replicas: &[u32]) -> QueueState {
         QueueState {
             epoch: Epoch(1),
-            leader: Some(BrokerLife { broker: BrokerId(replicas[0]), incarnation: Incarnation(1) }),
+            leader: Some(BrokerIncarnation {
+                broker: BrokerId(replicas[0]),
+                incarnation: Incarnation(1),
+            }),
             isr: Vec::new(),
             min_isr: 1,
             replicas: replicas.iter().copied().map(BrokerId).collect(),

@@ -7,10 +7,11 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::{
-    AmqpDeclaration, Client, ClientBuilder, ConsumeError, Consumer, Delivery, ExchangeKind,
-    Message, Outcome as Answer, Producer, ProducerBuilder, PublishError, Puller, QueueOptions,
-    Receipt, SettleError, Settled, TlsOptions,
+    Client, ClientBuilder, ConsumeError, Consumer, Delivery, ExchangeKind, Message,
+    Outcome as Answer, Producer, ProducerBuilder, PublishError, Puller, QueueOptions, Receipt,
+    SettleError, Settled, TlsOptions,
 };
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
 use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;

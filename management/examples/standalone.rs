@@ -14,9 +14,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use async_trait::async_trait;
-use bellwether_client::{
-    BrokerId, Client, ClientBuilder, ClusterId, ConnectError, UserName, VirtualHost,
-};
+use bellwether_client::admin::{ClusterId, UserName};
+use bellwether_client::{BrokerId, Client, ClientBuilder, ConnectError, VirtualHost};
 use bellwether_management::{
     Assets, Gateway, Identity, Listener, LoginError, Management, Node, Options, Peer, Tag,
 };

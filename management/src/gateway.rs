@@ -5,9 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bellwether_client::{
-    BrokerId, Client, ClusterId, ConnectError, Permissions, UserName, VirtualHost,
-};
+use bellwether_client::admin::{ClusterId, Permissions, UserName};
+use bellwether_client::{BrokerId, Client, ConnectError, VirtualHost};
 use bytes::Bytes;
 
 /// Logins and clients for HTTP callers.

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use bellwether_client::{Client, ConnectError, Producer, UserName, VirtualHost};
+use bellwether_client::admin::UserName;
+use bellwether_client::{Client, ConnectError, Producer, VirtualHost};
 use tokio::sync::OnceCell;
 
 use crate::gateway::{Gateway, Identity, Peer};

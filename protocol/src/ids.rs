@@ -18,15 +18,12 @@ pub struct Incarnation(pub u64);
 
 /// A broker and its incarnation. Identifies a queue's leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct BrokerLife {
+pub struct BrokerIncarnation {
     /// The broker.
     pub broker: BrokerId,
     /// The broker's incarnation.
     pub incarnation: Incarnation,
 }
-
-/// The standard name for [`BrokerLife`]. Both names refer to the same type.
-pub use self::BrokerLife as BrokerIncarnation;
 
 /// A data directory's id, generated when the directory is empty and lost with the disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -140,13 +137,13 @@ impl fmt::Debug for Incarnation {
     }
 }
 
-impl fmt::Display for BrokerLife {
+impl fmt::Display for BrokerIncarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.broker, self.incarnation)
     }
 }
 
-impl fmt::Debug for BrokerLife {
+impl fmt::Debug for BrokerIncarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }

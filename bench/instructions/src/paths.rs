@@ -9,7 +9,8 @@ use bellwether_log::{Batch, Enqueue, ProducerSequence, Record, SettleKind};
 use bellwether_protocol::client::{BrokerFrame, ClientFrame, Deliver, DeliveredRun, Publish};
 use bellwether_protocol::frame::Frame;
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, ConsumerHandle, Epoch, Incarnation, Offset, ProducerHandle, QueueId, Seq,
+    BrokerId, BrokerIncarnation, ConsumerHandle, Epoch, Incarnation, Offset, ProducerHandle,
+    QueueId, Seq,
 };
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
@@ -247,7 +248,7 @@ fn queue() {
         queue.apply(end, record, effects).expect("a valid record");
         end = end.plus(u64::from(record.count()));
     };
-    let leader = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+    let leader = BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) };
     commit(&mut queue, &Record::EpochStart { leader, time_ms: 1 }, &mut effects);
     queue.start_leading(Epoch(1), LeaderOptions::default());
     queue.attach(1, 2 * BATCH_MESSAGES, 0);

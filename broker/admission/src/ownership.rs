@@ -6,7 +6,7 @@ use std::sync::MutexGuard;
 
 use bellwether_protocol::client::QueueOptions;
 use bellwether_protocol::error::ErrorCode;
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::QueueName;
 use bellwether_shard::names::{QueueKind, ephemeral};
 
@@ -18,7 +18,7 @@ pub(crate) type OwnedQueues = HashMap<QueueId, OwnedQueue>;
 /// An exclusive queue of a connection.
 pub struct OwnedQueue {
     /// The incarnation whose session holds its znodes.
-    pub incarnation: Option<BrokerLife>,
+    pub incarnation: Option<BrokerIncarnation>,
     /// The options as they were requested.
     pub options: Box<QueueOptions>,
 }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::Coordinator;
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 
 /// One incarnation of this broker with its coordinator session.
 #[derive(Clone, Debug)]
 pub struct IncarnationSession {
     /// The broker id and incarnation number.
-    pub id: BrokerLife,
+    pub id: BrokerIncarnation,
     /// The session, which ends with the incarnation.
     pub coordinator: Arc<dyn Coordinator>,
     /// Whether the session is currently connected.

@@ -18,7 +18,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_coordinator::tombstone::registered;
 use bellwether_protocol::client::{QueueOptions, Response};
-use bellwether_protocol::ids::{BrokerLife, ClusterId, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, ClusterId, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_shard::publish::{PeerPort, ShardPort};
 use bellwether_shard::shard::input::{LiveBrokers, QueuePublish, ShardInput};
@@ -108,13 +108,13 @@ pub struct RecordingPeers {
     pub up: AtomicBool,
     /// What `is_connected` reports.
     pub connected: AtomicBool,
-    forwarded: Mutex<Vec<(BrokerLife, QueuePublish)>>,
+    forwarded: Mutex<Vec<(BrokerIncarnation, QueuePublish)>>,
     grew: Notify,
 }
 
 impl RecordingPeers {
     /// Waits until `count` publishes were forwarded, and takes them.
-    pub async fn forwarded(&self, count: usize) -> Vec<(BrokerLife, QueuePublish)> {
+    pub async fn forwarded(&self, count: usize) -> Vec<(BrokerIncarnation, QueuePublish)> {
         let grown = async {
             loop {
                 let grew = self.grew.notified();
@@ -129,11 +129,15 @@ impl RecordingPeers {
 }
 
 impl PeerPort for RecordingPeers {
-    fn is_connected(&self, _to: BrokerLife) -> bool {
+    fn is_connected(&self, _to: BrokerIncarnation) -> bool {
         self.connected.load(Ordering::Acquire)
     }
 
-    fn forward(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>> {
+    fn forward(
+        &self,
+        to: BrokerIncarnation,
+        publish: QueuePublish,
+    ) -> Result<(), Box<QueuePublish>> {
         if !self.up.load(Ordering::Acquire) {
             return Err(Box::new(publish));
         }
@@ -198,7 +202,7 @@ impl Coordinator for DelayedCoordinator {
 pub struct TestBroker {
     pub embedded: Embedded,
     pub session: Arc<dyn Coordinator>,
-    pub me: BrokerLife,
+    pub me: BrokerIncarnation,
     pub catalog: Catalog,
     pub declarations: Declarations,
     pub shard: Arc<RecordingShard>,
@@ -376,7 +380,7 @@ async fn create_cluster(session: &dyn Coordinator, cluster: ClusterId) {
 }
 
 /// Registers a broker as live and records its store.
-pub async fn register(session: &dyn Coordinator, incarnation: BrokerLife) {
+pub async fn register(session: &dyn Coordinator, incarnation: BrokerIncarnation) {
     register_with(session, record(incarnation)).await;
 }
 

@@ -1,14 +1,14 @@
 //! Test support: the identities and registrations of brokers.
 
 use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL, UnknownFields};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Incarnation, StoreId};
 use uuid::Uuid;
 
-pub fn incarnation_of(broker: u32) -> BrokerLife {
-    BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(u64::from(broker) << 8) }
+pub fn incarnation_of(broker: u32) -> BrokerIncarnation {
+    BrokerIncarnation { broker: BrokerId(broker), incarnation: Incarnation(u64::from(broker) << 8) }
 }
 
-pub fn record(incarnation: BrokerLife) -> BrokerRecord {
+pub fn record(incarnation: BrokerIncarnation) -> BrokerRecord {
     BrokerRecord {
         incarnation,
         store: StoreId(Uuid::from_u128(u128::from(incarnation.broker.0))),

@@ -8,7 +8,7 @@ use bellwether_cluster::metadata::session::IncarnationSession;
 use bellwether_coordinator::coordinator::{ReadError, Write, WriteError};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{BrokerRecord, UnusableReplicas};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -35,7 +35,7 @@ pub(crate) async fn announce(
     stop: CancellationToken,
 ) {
     // The condition in the record. After a failed write it is unknown.
-    let mut announced: Option<(BrokerLife, Option<Condition>)> = None;
+    let mut announced: Option<(BrokerIncarnation, Option<Condition>)> = None;
     loop {
         let now = condition.borrow_and_update().clone();
         let incarnation =

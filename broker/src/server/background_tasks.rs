@@ -11,8 +11,8 @@ use bellwether_cluster::monitoring::{Health, HealthIssue, Scraper};
 use bellwether_cluster::salvage::record_set_aside_files;
 use bellwether_journal::disk::Disk;
 use bellwether_journal::{JournalMetrics, JournalTuner, SYNC_BUCKETS_US};
-use bellwether_protocol::client::{NumberOf, SetAsideFile};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::client::{QuotaKind, SetAsideFile};
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::set_aside;
@@ -117,7 +117,7 @@ pub(super) async fn broadcast_session_state(
     health: Arc<Health>,
     stop: CancellationToken,
 ) {
-    let mut last: Option<(BrokerLife, bool)> = None;
+    let mut last: Option<(BrokerIncarnation, bool)> = None;
     loop {
         let present = incarnations.borrow_and_update().clone();
         let connected = present.as_ref().is_some_and(|incarnation| incarnation.connected);
@@ -305,16 +305,16 @@ pub(super) async fn update_queue_metrics(
 fn update_quota_metrics(catalog: &Catalog, refused_by_quota: u64, metrics: &Metrics) {
     for number in catalog.quota_usage() {
         let (used, most) = match number.of {
-            NumberOf::Queues => (&metrics.objects_queues, &metrics.objects_max_queues),
-            NumberOf::DeletedQueues => {
+            QuotaKind::Queues => (&metrics.objects_queues, &metrics.objects_max_queues),
+            QuotaKind::DeletedQueues => {
                 (&metrics.objects_deleted_queues, &metrics.objects_max_deleted_queues)
             }
-            NumberOf::Exchanges => (&metrics.objects_exchanges, &metrics.objects_max_exchanges),
-            NumberOf::Bindings => (&metrics.objects_bindings, &metrics.objects_max_bindings),
+            QuotaKind::Exchanges => (&metrics.objects_exchanges, &metrics.objects_max_exchanges),
+            QuotaKind::Bindings => (&metrics.objects_bindings, &metrics.objects_max_bindings),
             // A per-queue quota has no cluster-wide gauge.
-            NumberOf::BindingsOfQueue | NumberOf::Other(_) => continue,
+            QuotaKind::BindingsOfQueue | QuotaKind::Other(_) => continue,
         };
-        if number.of == NumberOf::Queues {
+        if number.of == QuotaKind::Queues {
             metrics.queues.set(number.used);
         }
         used.set(number.used);

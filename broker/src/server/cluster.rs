@@ -13,7 +13,7 @@ use bellwether_cluster::metadata::{Catalog, CatalogConfig, Declarations};
 use bellwether_cluster::peers::{self, Peers, PeersConfig, Probes};
 use bellwether_cluster::relay::Relay;
 use bellwether_journal::{Journal, RecoveredLog};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::retry_floors::{REPORT_INTERVAL, RetryFloors};
 use bellwether_shard::shard::Shards;
@@ -53,7 +53,7 @@ pub(super) struct LocalReplicas<'a> {
 /// The channels on which the session task publishes this broker's incarnations.
 pub(super) struct IncarnationSenders {
     pub registered: watch::Sender<Option<IncarnationSession>>,
-    pub starting: watch::Sender<Option<BrokerLife>>,
+    pub starting: watch::Sender<Option<BrokerIncarnation>>,
 }
 
 impl Cluster {

@@ -11,7 +11,7 @@ use bellwether_journal::disk::RealDisk;
 use bellwether_journal::{Journal, JournalConfig, JournalThread, LogCondition, Logs, ReadResult};
 use bellwether_log::{Batch, Enqueue, ProducerSequence, Record, SettleKind};
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, ClusterId, Epoch, Incarnation, Offset, OffsetRange, QueueId, Seq,
+    BrokerId, BrokerIncarnation, ClusterId, Epoch, Incarnation, Offset, OffsetRange, QueueId, Seq,
 };
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
@@ -110,7 +110,7 @@ impl Opened {
 }
 
 fn epoch_start() -> Record {
-    let leader = BrokerLife { broker: BROKER, incarnation: Incarnation(7) };
+    let leader = BrokerIncarnation { broker: BROKER, incarnation: Incarnation(7) };
     Record::EpochStart { leader, time_ms: 1_000 }
 }
 

@@ -6,7 +6,7 @@ use bellwether_cluster::membership::session::{
     CopyCheck, LossGuard, Registration, SessionError, run_incarnations,
 };
 use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL, UnknownFields};
-use bellwether_protocol::ids::{BrokerLife, Incarnation, StoreId};
+use bellwether_protocol::ids::{BrokerIncarnation, Incarnation, StoreId};
 use tokio::task::JoinHandle;
 
 use super::background_tasks::update_queue_metrics;
@@ -51,7 +51,7 @@ pub(super) fn start(
 
 fn record(config: &BrokerConfig, store: StoreId, peer_tls: bool) -> BrokerRecord {
     BrokerRecord {
-        incarnation: BrokerLife { broker: config.id, incarnation: Incarnation(0) },
+        incarnation: BrokerIncarnation { broker: config.id, incarnation: Incarnation(0) },
         store,
         client_address: config.addresses.client.clone(),
         peer_address: config.addresses.peer.clone(),

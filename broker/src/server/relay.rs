@@ -11,7 +11,7 @@ use bellwether_cluster::peers::Peers;
 use bellwether_cluster::relay::local::{self, DeliveryReceiver, DeliverySender};
 use bellwether_cluster::relay::{Relay, RelayDialer};
 use bellwether_frontends_native::{self as native, Service};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, QueueId};
 use bellwether_shard::publish::ShardPort;
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::ports::RelayPort;
@@ -71,11 +71,11 @@ impl RelayDialer for Dialer {
         Some(self.me)
     }
 
-    fn may_be_running(&self, broker: BrokerLife) -> bool {
+    fn may_be_running(&self, broker: BrokerIncarnation) -> bool {
         self.peers.may_be_running(broker, self.session_timeout)
     }
 
-    async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>> {
+    async fn dial(&self, to: BrokerIncarnation) -> io::Result<Box<dyn Duplex>> {
         match to.broker == self.me {
             true => self.dial_myself(None),
             false => self.peers.dial_relay(to).await,
@@ -84,7 +84,7 @@ impl RelayDialer for Dialer {
 
     async fn dial_for_deliveries(
         &self,
-        to: BrokerLife,
+        to: BrokerIncarnation,
     ) -> io::Result<(Box<dyn Duplex>, Option<DeliveryReceiver>)> {
         if to.broker != self.me {
             return Ok((self.dial(to).await?, None));
@@ -105,9 +105,9 @@ pub(super) struct ShardRelay {
 impl RelayPort for ShardRelay {
     fn await_consumers(
         &self,
-        broker: BrokerLife,
+        broker: BrokerIncarnation,
         queue: QueueId,
-        leader: BrokerLife,
+        leader: BrokerIncarnation,
         epoch: Epoch,
     ) {
         let (relay, shards) = (self.relay.clone(), Arc::clone(&self.shards));

@@ -1,6 +1,6 @@
 //! The tables of a balance report: the brokers' loads, and running and planned moves.
 
-use bellwether_client::{BrokerUsage, MoveDetail, Moved};
+use bellwether_client::admin::{BrokerUsage, MoveDetail, MoveKind};
 use bellwether_management::operations::balance::{has_details, share};
 use bellwether_management::operations::text::size;
 
@@ -38,11 +38,11 @@ fn moves_table(moves: &[MoveDetail], header: &str, amount: fn(&MoveDetail) -> St
     let mut rows = table(&["queue", "what", "from", "to", header, "reason"]);
     for one in moves {
         let what = match (one.what, one.from) {
-            (Moved::Leadership, _) => "leadership",
-            (Moved::Copy, Some(_)) => "replica",
-            (Moved::Copy, None) => "new replica",
+            (MoveKind::Leadership, _) => "leadership",
+            (MoveKind::Copy, Some(_)) => "replica",
+            (MoveKind::Copy, None) => "new replica",
         };
-        let has_size = has_details(one) && one.what == Moved::Copy;
+        let has_size = has_details(one) && one.what == MoveKind::Copy;
         rows.add_row([
             name_of(one),
             what.to_owned(),

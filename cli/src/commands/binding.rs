@@ -1,7 +1,8 @@
 //! `bellwether binding`: lists the bindings of a virtual host.
 
+use bellwether_client::admin::TopologyQuery;
 use bellwether_client::stats::NameFilter;
-use bellwether_client::{Binding, Client, Destination, ExchangeName, QueueName, TopologyQuery};
+use bellwether_client::{Binding, Client, Destination, ExchangeName, QueueName};
 use clap::{Args, Subcommand};
 
 use super::ClientArgs;

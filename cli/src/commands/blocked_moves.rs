@@ -3,9 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_client::{
-    BrokerId, Client, ClusterStatus, Drain, ErrorCode, Moved, QueryError, QueueName, Stuck,
-};
+use bellwether_client::admin::{ClusterStatus, Drain, MoveKind, Stuck};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueName};
 use bellwether_management::operations::balance;
 pub use bellwether_management::operations::blocked_moves::{lines, query};
 use bellwether_protocol::names::VirtualHost;
@@ -33,8 +32,8 @@ pub async fn of_drain(client: &Client, suppose: (BrokerId, Drain)) -> Result<Stu
 
 fn retain_for_drain(stuck: &mut Stuck, drain: Drain) {
     stuck.queues.retain(|one| match one.what {
-        Moved::Leadership => true,
-        Moved::Copy => drain == Drain::Copies && !one.missing,
+        MoveKind::Leadership => true,
+        MoveKind::Copy => drain == Drain::Copies && !one.missing,
     });
 }
 
@@ -121,7 +120,9 @@ impl BlockedReporter {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_client::{AbsentBroker, BrokerAddress, BrokerStatus, StuckQueues, Troubled};
+    use bellwether_client::admin::{
+        AbsentBroker, AffectedQueues, BrokerAddress, BrokerStatus, StuckQueues,
+    };
     use bellwether_protocol::ids::ClusterId;
 
     use super::*;
@@ -152,15 +153,16 @@ mod tests {
         }
     }
 
-    fn stuck(what: Moved, missing: bool, count: u64, takers: &[u32]) -> Stuck {
+    fn stuck(what: MoveKind, missing: bool, count: u64, takers: &[u32]) -> Stuck {
         let first = vec![(VirtualHost::default(), QueueName::new("orders").unwrap())];
-        let queues = StuckQueues { what, missing, copies: 3, queues: Troubled { count, first } };
+        let queues =
+            StuckQueues { what, missing, copies: 3, queues: AffectedQueues { count, first } };
         Stuck { takers: takers.iter().copied().map(BrokerId).collect(), queues: vec![queues] }
     }
 
     #[test]
     fn a_blocked_drain_names_the_queues_the_cause_and_the_remedy() {
-        let twelve = stuck(Moved::Copy, false, 12, &[1, 2]);
+        let twelve = stuck(MoveKind::Copy, false, 12, &[1, 2]);
         assert_eq!(
             lines(&twelve, &status(&[], &[]), Some(BrokerId(3))),
             ["12 queues (orders, …) need 3 replicas each, but only brokers 1 and 2 are \
@@ -179,9 +181,9 @@ mod tests {
     /// unrelated drains.
     #[test]
     fn a_drain_reports_only_its_own_blocked_moves_and_relevant_advice() {
-        let mut all = stuck(Moved::Copy, true, 12, &[1]);
-        all.queues.extend(stuck(Moved::Copy, false, 2, &[1]).queues);
-        all.queues.extend(stuck(Moved::Leadership, false, 3, &[1]).queues);
+        let mut all = stuck(MoveKind::Copy, true, 12, &[1]);
+        all.queues.extend(stuck(MoveKind::Copy, false, 2, &[1]).queues);
+        all.queues.extend(stuck(MoveKind::Leadership, false, 3, &[1]).queues);
         let mut copies = all.clone();
         retain_for_drain(&mut copies, Drain::Copies);
         let counts: Vec<u64> = copies.queues.iter().map(|one| one.queues.count).collect();
@@ -202,8 +204,8 @@ mod tests {
     #[test]
     fn a_report_for_one_queue_omits_other_queues() {
         let orders = QueueName::new("orders").unwrap();
-        let mut some = stuck(Moved::Copy, false, 12, &[1, 2]);
-        some.queues.extend(stuck(Moved::Leadership, false, 1, &[]).queues);
+        let mut some = stuck(MoveKind::Copy, false, 12, &[1, 2]);
+        some.queues.extend(stuck(MoveKind::Leadership, false, 1, &[]).queues);
         some.queues[1].queues.first[0].0 = VirtualHost::new("shop").unwrap();
         retain_for_queue(&mut some, &VirtualHost::default(), &orders);
         let output = lines(&some, &status(&[], &[]), None);
@@ -218,7 +220,7 @@ mod tests {
 
     #[test]
     fn the_advice_for_an_offline_broker_is_to_restart_it() {
-        let one = stuck(Moved::Copy, true, 1, &[1]);
+        let one = stuck(MoveKind::Copy, true, 1, &[1]);
         let output = lines(&one, &status(&[], &[2]), None);
         assert_eq!(
             output,
@@ -229,7 +231,7 @@ mod tests {
 
     #[test]
     fn blocked_leaderships_are_reported_and_an_empty_report_has_no_lines() {
-        let output = lines(&stuck(Moved::Leadership, false, 2, &[]), &status(&[1], &[]), None);
+        let output = lines(&stuck(MoveKind::Leadership, false, 2, &[]), &status(&[1], &[]), None);
         assert!(output[0].contains("2 queues (orders, …) are led by a drained broker"));
         assert!(output[0].contains("drain 1 --undo"), "{output:?}");
         assert!(lines(&Stuck::default(), &status(&[1], &[]), None).is_empty());

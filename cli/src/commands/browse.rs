@@ -1,6 +1,7 @@
 //! `bellwether queue browse`: prints a queue's messages without consuming them.
 
-use bellwether_client::{BrowsedMessage, Client, QueueName};
+use bellwether_client::admin::BrowsedMessage;
+use bellwether_client::{Client, QueueName};
 use clap::Args;
 use serde_json::{Value, json};
 

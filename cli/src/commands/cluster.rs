@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_client::{BrokerId, Client, ClusterStatus, Drain, DrainError};
+use bellwether_client::admin::{ClusterStatus, Drain, DrainError};
+use bellwether_client::{BrokerId, Client};
 use bellwether_cluster::config::reload::MIN_RACKS;
 use clap::{Args, Subcommand};
 use serde_json::json;

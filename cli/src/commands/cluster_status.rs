@@ -1,8 +1,7 @@
 //! `bellwether cluster status`: the cluster's health issues, replica moves and brokers.
 
-use bellwether_client::{
-    BalanceReport, BrokerId, Client, ClusterStatus, Drain, MoveProgress, Troubled,
-};
+use bellwether_client::admin::{AffectedQueues, BalanceReport, ClusterStatus, Drain, MoveProgress};
+use bellwether_client::{BrokerId, Client};
 use bellwether_management::operations::{balance, open_ports, replica_moves};
 use serde_json::json;
 
@@ -135,7 +134,7 @@ fn as_json(
     })
 }
 
-fn queue_names(queues: &Troubled) -> Vec<serde_json::Value> {
+fn queue_names(queues: &AffectedQueues) -> Vec<serde_json::Value> {
     let named = queues.first.iter();
     named.map(|(host, name)| json!({ "vhost": host.as_str(), "name": name.as_str() })).collect()
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bellwether_amqp::options::key;
+use bellwether_client::admin::{Placement, PlacementChange, TaintNote};
 use bellwether_client::stats::{DeduplicationStats, QueueStats};
 use bellwether_client::{
-    Binding, Client, Described, Overflow, Placement, PlacementChange, QueueCounts, QueueLimits,
-    QueueName, QueueSummary, TaintNote,
+    Binding, Client, Described, Overflow, QueueCounts, QueueLimits, QueueName, QueueSummary,
 };
 use bellwether_management::operations::deduplication;
 use bellwether_management::operations::option_text::retries_text;

@@ -1,6 +1,7 @@
 //! `bellwether elections`: lists recent leader elections.
 
-use bellwether_client::{BrokerLife, Client, ElectionReport, QueueName};
+use bellwether_client::admin::{BrokerIncarnation, ElectionReport};
+use bellwether_client::{Client, QueueName};
 use clap::Args;
 use serde_json::json;
 
@@ -76,7 +77,7 @@ fn trigger(election: &ElectionReport) -> String {
 }
 
 fn as_json(election: &ElectionReport) -> serde_json::Value {
-    let incarnation = |incarnation: BrokerLife| json!({ "broker": incarnation.broker.0, "incarnation": incarnation.incarnation.to_string() });
+    let incarnation = |incarnation: BrokerIncarnation| json!({ "broker": incarnation.broker.0, "incarnation": incarnation.incarnation.to_string() });
     json!({
         "queue": election.queue.as_str(),
         "virtual_host": election.virtual_host.as_str(),

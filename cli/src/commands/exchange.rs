@@ -1,8 +1,8 @@
 //! `bellwether exchange`: declares, deletes, lists, describes and binds exchanges.
 
+use bellwether_client::admin::ExchangeDetails;
 use bellwether_client::{
-    Binding, Client, Destination, ExchangeDetails, ExchangeKind, ExchangeName, ExchangeOptions,
-    RoutingKey,
+    Binding, Client, Destination, ExchangeKind, ExchangeName, ExchangeOptions, RoutingKey,
 };
 use bellwether_definitions::Exchange;
 use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;

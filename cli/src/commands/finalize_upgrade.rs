@@ -1,6 +1,7 @@
 //! `bellwether cluster finalize-upgrade`: raises the metadata format of an upgraded cluster.
 
-use bellwether_client::{Client, FinalizedUpgrade};
+use bellwether_client::Client;
+use bellwether_client::admin::FinalizedUpgrade;
 use bellwether_coordinator::records::FORMAT;
 use serde_json::json;
 

@@ -1,7 +1,8 @@
 //! `bellwether queue groups`: the number of a queue's groups, the longest ones, and those that wait
 //! for a retry.
 
-use bellwether_client::{Client, Group, QueueName};
+use bellwether_client::admin::Group;
+use bellwether_client::{Client, QueueName};
 use bellwether_management::operations::groups::to_json;
 use bellwether_management::operations::text::{hex, time};
 use clap::Args;

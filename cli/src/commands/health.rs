@@ -60,20 +60,24 @@ fn line(Issue { text, subject, .. }: &Issue) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bellwether_client::stats::BrokerCondition;
-    use bellwether_client::{
-        AbsentBroker, Attention, BrokerAddress, BrokerId, BrokerStatus, ClusterStatus, ErrorCode,
-        QueryError, QueueName, StoppedCopy, Troubled, VirtualHost,
+    use bellwether_client::admin::{
+        AbsentBroker, AffectedQueues, BrokerAddress, BrokerStatus, ClusterStatus, HealthReport,
+        StoppedReplica,
     };
+    use bellwether_client::stats::BrokerCondition;
+    use bellwether_client::{BrokerId, ErrorCode, QueryError, QueueName, VirtualHost};
     use bellwether_management::operations::health::ReportError;
     use bellwether_protocol::ids::ClusterId;
 
-    fn troubled(name: &str) -> Troubled {
-        Troubled { count: 1, first: vec![(VirtualHost::default(), QueueName::new(name).unwrap())] }
+    fn troubled(name: &str) -> AffectedQueues {
+        AffectedQueues {
+            count: 1,
+            first: vec![(VirtualHost::default(), QueueName::new(name).unwrap())],
+        }
     }
 
-    fn no_issues(broker: u32) -> Attention {
-        Attention::healthy(BrokerId(broker))
+    fn no_issues(broker: u32) -> HealthReport {
+        HealthReport::healthy(BrokerId(broker))
     }
 
     fn status(absent: Vec<AbsentBroker>) -> ClusterStatus {
@@ -134,7 +138,8 @@ mod tests {
 
         // The names come from the broker that reports the most queues. The count is the highest of
         // any source.
-        answers[0].1.as_mut().unwrap().without_leader = Troubled { count: 2, ..troubled("b") };
+        answers[0].1.as_mut().unwrap().without_leader =
+            AffectedQueues { count: 2, ..troubled("b") };
         let worse = ClusterStatus { queues_without_leader: 3, ..status(Vec::new()) };
         let view = HealthView::new(&worse, &answers, Vec::new());
         assert_eq!(counts(&view), (3, 0));
@@ -158,7 +163,7 @@ mod tests {
         one.without_leader = troubled("a");
         one.tainted = troubled("b");
         one.below_min_isr = troubled("c");
-        one.under_replicated = Troubled { count: 7, ..troubled("d") };
+        one.under_replicated = AffectedQueues { count: 7, ..troubled("d") };
         one.disk_full = true;
         one.disk_stalled = true;
         one.journal_starved = true;
@@ -166,7 +171,7 @@ mod tests {
         one.certificate_refused = true;
         one.certificate_ends = Some(1_700_000_000);
         one.stopped_count = 1;
-        one.stopped = vec![StoppedCopy {
+        one.stopped = vec![StoppedReplica {
             virtual_host: VirtualHost::default(),
             queue: QueueName::new("e").unwrap(),
             why: "its log is damaged".to_owned(),
@@ -227,7 +232,10 @@ mod tests {
         conditions
     }
 
-    fn lines_with(second: Result<Attention, ReportError>, conditions: Conditions) -> Vec<String> {
+    fn lines_with(
+        second: Result<HealthReport, ReportError>,
+        conditions: Conditions,
+    ) -> Vec<String> {
         let answers = [(BrokerId(1), Ok(no_issues(1))), (BrokerId(2), second)];
         let status = status(Vec::new());
         super::lines(&HealthView::new(&status, &answers, Vec::new()).with_conditions(conditions))
@@ -258,7 +266,7 @@ mod tests {
     fn a_full_disk_is_listed_once_with_its_free_space() {
         let mut conditions = conditions(|id, one| one.disk_full = id == 2);
         conditions.disk_free.insert(BrokerId(2), 12 << 20);
-        let lines = lines_with(Ok(Attention { disk_full: true, ..no_issues(2) }), conditions);
+        let lines = lines_with(Ok(HealthReport { disk_full: true, ..no_issues(2) }), conditions);
         assert!(matches!(&lines[..], [line] if line.contains("full (12MiB free)")), "{lines:?}");
     }
 

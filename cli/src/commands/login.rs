@@ -4,7 +4,7 @@
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
-use bellwether_client::{Password, UserName};
+use bellwether_client::admin::{Password, UserName};
 use clap::Args;
 
 use crate::outcome::Failure;

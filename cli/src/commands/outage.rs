@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_client::{BrokerAddress, Client, ConsumeError, PurgeError, QueueName};
+use bellwether_client::admin::BrokerAddress;
+use bellwether_client::{Client, ConsumeError, PurgeError, QueueName};
 use indicatif::ProgressBar;
 
 use super::table::print_notice;

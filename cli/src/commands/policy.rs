@@ -1,9 +1,8 @@
 //! `bellwether policy`: manages policies, which apply options to queues and exchanges by name
 //! pattern.
 
-use bellwether_client::{
-    Client, ExchangeName, Policy, PolicyDetails, PolicyName, PolicyOptions, Put, RoutingKey,
-};
+use bellwether_client::admin::{PolicyDetails, Put};
+use bellwether_client::{Client, ExchangeName, Policy, PolicyName, PolicyOptions, RoutingKey};
 use bellwether_coordinator::users::Pattern;
 use bellwether_definitions::pattern;
 use bellwether_definitions::policy::{definition, parse};

@@ -1,6 +1,7 @@
 //! `bellwether cluster limits`: the quotas on queues, exchanges and bindings.
 
-use bellwether_client::{Client, Number};
+use bellwether_client::Client;
+use bellwether_client::admin::QuotaUsage;
 use serde_json::json;
 
 use super::table::{grouped, print_json, print_table, table};
@@ -19,7 +20,7 @@ pub async fn show(client: &Client, json: bool) -> Result<(), Failure> {
         return print_json(&json!({ "limits": rows }));
     }
     let mut rows = table(&["what", "used", "limit", "setting"]);
-    for Number { of, used, most } in numbers {
+    for QuotaUsage { of, used, most } in numbers {
         rows.add_row([of.what().to_owned(), grouped(used), grouped(most), of.setting().to_owned()]);
     }
     print_table(&rows)

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{BrokerId, Client, ClusterStatus, Placement, QueueName};
+use bellwether_client::admin::{ClusterStatus, Placement};
+use bellwether_client::{BrokerId, Client, QueueName};
 use bellwether_management::operations::conditions::Conditions;
 
 use crate::outcome::Failure;

@@ -3,9 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_client::{
-    BalanceReport, BrokerStatus, Client, ClusterStatus, ErrorCode, MoveDetail, Moved, QueryError,
-};
+use bellwether_client::admin::{BalanceReport, BrokerStatus, ClusterStatus, MoveDetail, MoveKind};
+use bellwether_client::{Client, ErrorCode, QueryError};
 use bellwether_management::operations::balance::{has_details, move_json};
 use bellwether_management::operations::text::size;
 use indicatif::ProgressBar;
@@ -155,11 +154,11 @@ fn why_settled(report: &BalanceReport, status: &ClusterStatus) -> &'static str {
 fn summarize_plan(report: &BalanceReport) -> String {
     let moves = &report.planned;
     let count = |what| moves.iter().filter(|one| one.what == what).count() as u64;
-    let mut replicas = counted(count(Moved::Copy), "replica", "replicas");
+    let mut replicas = counted(count(MoveKind::Copy), "replica", "replicas");
     if moves.iter().all(has_details) {
         replicas += &format!(" ({})", size(moves.iter().map(|one| one.bytes).sum()));
     }
-    let leaderships = counted(count(Moved::Leadership), "leadership", "leaderships");
+    let leaderships = counted(count(MoveKind::Leadership), "leadership", "leaderships");
     let more = if report.more { " and more" } else { "" };
     format!("{replicas} and {leaderships}{more}")
 }
@@ -178,7 +177,7 @@ mod tests {
         assert_eq!(moves_left(&report, 2), 0);
         let host = VirtualHost::new("/").unwrap();
         let queue = QueueName::new("orders").unwrap();
-        report.running.push(MoveDetail::new(host, queue, Moved::Copy, None, BrokerId(4)));
+        report.running.push(MoveDetail::new(host, queue, MoveKind::Copy, None, BrokerId(4)));
         assert_eq!(moves_left(&report, 2), 1);
     }
 }

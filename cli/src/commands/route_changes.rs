@@ -1,7 +1,8 @@
 //! The check before `mqtt-sparkplug` changes. Topic permissions then see other routing keys, and a
 //! session loses a subscription that is no longer permitted, with its waiting messages.
 
-use bellwether_client::{Client, TopicPermission};
+use bellwether_client::Client;
+use bellwether_client::admin::TopicPermission;
 use bellwether_cluster::auth::names_sparkplug_namespace;
 use bellwether_cluster::config::MQTT_SPARKPLUG;
 

@@ -1,9 +1,8 @@
 //! The `scheduled`, `cancel` and `release` subcommands of `queue` and `exchange`. For a delayed
 //! exchange they work on its delay queue.
 
-use bellwether_client::{
-    Client, ExchangeName, Offset, PurgeError, QueryError, QueueName, Selection,
-};
+use bellwether_client::admin::Offset;
+use bellwether_client::{Client, ExchangeName, PurgeError, QueryError, QueueName, Selection};
 use bellwether_management::operations::scheduled;
 use bellwether_management::operations::text::time;
 use bellwether_protocol::delayed_exchange::delay_queue_of;

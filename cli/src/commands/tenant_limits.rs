@@ -1,7 +1,8 @@
 //! `bellwether limit`: sets, clears and lists the limits of a virtual host and of users.
 
+use bellwether_client::admin::{ManageError, UserName, limit};
 use bellwether_client::stats::LimitUse;
-use bellwether_client::{Client, ErrorCode, ManageError, QueryError, UserName, VirtualHost, limit};
+use bellwether_client::{Client, ErrorCode, QueryError, VirtualHost};
 use bellwether_definitions::limits;
 use bellwether_management::operations::text::size;
 use clap::{Args, Subcommand};

@@ -2,9 +2,10 @@
 
 use std::io::{BufRead, IsTerminal as _, Write};
 
-use bellwether_client::{
-    Client, ManageError, Put, PutOutcome, VirtualHost, VirtualHostOptions, VirtualHostSummary,
+use bellwether_client::admin::{
+    ManageError, Put, PutOutcome, VirtualHostOptions, VirtualHostSummary,
 };
+use bellwether_client::{Client, VirtualHost};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

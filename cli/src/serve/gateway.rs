@@ -5,8 +5,9 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use async_trait::async_trait;
+use bellwether_client::admin::UserName;
 use bellwether_client::dialer::{Dialed, Dialer};
-use bellwether_client::{BrokerId, Client, ConnectError, UserName, VirtualHost};
+use bellwether_client::{BrokerId, Client, ConnectError, VirtualHost};
 use bellwether_cluster::auth::User;
 use bellwether_cluster::config::{Listeners, PortProtocol, ProtocolListener};
 use bellwether_cluster::stats::UiSessions;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 pub use bellwether_broker::was_standalone_dir;
 use bellwether_broker::{FirstUser, has_standalone_copy, is_standalone_dir};
-use bellwether_client::Password;
+use bellwether_client::admin::Password;
 
 use super::ServeArgs;
 use super::settings::Settings;

@@ -1,6 +1,7 @@
 //! Browsing a queue, tested against fake brokers.
 
-use bellwether_client::{Browser, Client, ExchangeName, Offset, QueryError, QueueId, RoutingKey};
+use bellwether_client::admin::{Browser, Offset, QueueId};
+use bellwether_client::{Client, ExchangeName, QueryError, RoutingKey};
 use bellwether_protocol::client::{Browse, Browsed, DeliveredRun, Request, Response};
 use bellwether_protocol::ids::{Epoch, RequestId};
 use bellwether_protocol::message::MessageBlock;
@@ -50,7 +51,7 @@ async fn answer_browse(session: &mut Session, browsed: Browsed) -> Browse {
 
 async fn page(browser: &mut Browser) -> Result<Option<Vec<u64>>, QueryError> {
     let page = soon("a page", browser.next_page()).await?;
-    Ok(page.map(|page| page.iter().map(bellwether_client::BrowsedMessage::offset).collect()))
+    Ok(page.map(|page| page.iter().map(bellwether_client::admin::BrowsedMessage::offset).collect()))
 }
 
 #[tokio::test]

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use bellwether_client::{Client, Delivery, Mover, Outcome, Puller, SettleError};
+use bellwether_client::admin::Mover;
+use bellwether_client::{Client, Delivery, Outcome, Puller, SettleError};
 use bellwether_protocol::client::{
     BrokerFrame, ConsumerAttached, Extend, Request, Response, Settlement,
 };

@@ -1,6 +1,7 @@
 //! Ephemeral queues, tested against a fake broker.
 
-use bellwether_client::{BindError, Client, ConsumeError, DeclareError, EphemeralQueue, QueueId};
+use bellwether_client::admin::QueueId;
+use bellwether_client::{BindError, Client, ConsumeError, DeclareError, EphemeralQueue};
 use bellwether_protocol::client::{Request, Response};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::BrokerId;

@@ -1,6 +1,7 @@
 //! Client login, tested against fake brokers.
 
-use bellwether_client::{Client, ConnectError, ErrorCode, TlsOptions, UserName};
+use bellwether_client::admin::UserName;
+use bellwether_client::{Client, ConnectError, ErrorCode, TlsOptions};
 use bellwether_protocol::client::{BrokerFrame, ClientFrame, LoginData, Welcome};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::scram::{self, Asked, Credentials, Password, Pending};

@@ -8,7 +8,6 @@ mod ephemeral;
 mod login;
 mod publishing;
 mod reading;
-mod released_api;
 mod releases;
 mod requests;
 mod rpc;

@@ -1,7 +1,8 @@
 //! A stream's reader that closes, or is sent back to reused offsets (guarantee G24), against a fake
 //! broker.
 
-use bellwether_client::{Client, ConsumeError, QueueId, ReadError, Reader};
+use bellwether_client::admin::QueueId;
+use bellwether_client::{Client, ConsumeError, ReadError, Reader};
 use bellwether_protocol::client::{BrokerFrame, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange};

@@ -1,6 +1,6 @@
 //! Finalizing an upgrade, tested against a fake broker.
 
-use bellwether_client::UpgradeError;
+use bellwether_client::admin::UpgradeError;
 use bellwether_protocol::client::Request;
 use bellwether_protocol::error::ErrorCode;
 

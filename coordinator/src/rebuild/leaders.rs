@@ -6,7 +6,7 @@
 //! usual. Whenever another log holds records that they lack and that may be confirmed, the choice
 //! names a risk.
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation, Member, Offset};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Incarnation, Member, Offset};
 
 use super::replica::{LogPosition, Replica, point};
 use crate::election::resigned;
@@ -87,7 +87,7 @@ pub(super) fn choose(
     if has_leader && (risk.is_some() || loss.is_short()) {
         state.history.record_forced_epoch(UncleanElection {
             epoch: state.epoch.next(),
-            by: BrokerLife { broker: state.isr[0].broker, incarnation: Incarnation(0) },
+            by: BrokerIncarnation { broker: state.isr[0].broker, incarnation: Incarnation(0) },
             at_ms: now_ms,
             end: Offset(position.1),
             lost: loss.messages(),

@@ -4,7 +4,7 @@ mod forks;
 mod planning;
 mod trees;
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Incarnation, Member, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Incarnation, Member, QueueId, StoreId};
 use uuid::Uuid;
 
 use super::copy::{Change, Counter, Edits, Position, Revision, TreeCopy, Value};
@@ -36,7 +36,7 @@ fn state(leaders: &[u32], isr: &[u32]) -> QueueState {
     let mut state = QueueState::parse(json.as_bytes()).unwrap();
     state.isr = isr.iter().copied().map(member).collect();
     for (epoch, leader) in (1..).map(Epoch).zip(leaders) {
-        let to = BrokerLife { broker: BrokerId(*leader), incarnation: Incarnation(1) };
+        let to = BrokerIncarnation { broker: BrokerId(*leader), incarnation: Incarnation(1) };
         let trigger = Trigger::ProcessGone;
         let election = Election { epoch, at_ms: 0, from: None, to, trigger, why: None, took_ms: 0 };
         state.history.elections.push(election);

@@ -79,14 +79,14 @@ impl LeaderHistory {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation, Offset};
+    use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Incarnation, Offset};
 
     use super::*;
 
     fn fence(epoch: u64) -> UncleanElection {
         UncleanElection {
             epoch: Epoch(epoch),
-            by: BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) },
+            by: BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) },
             at_ms: 0,
             end: Offset(0),
             lost: 0,

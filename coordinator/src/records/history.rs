@@ -3,7 +3,7 @@
 //! orderly shutdown. The elections and the resignation are for operators; the protocol acts on the
 //! rest.
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset};
 pub use bellwether_protocol::reported_log::LogPoint;
 use serde::{Deserialize, Serialize};
 
@@ -55,8 +55,8 @@ pub struct Election {
     pub epoch: Epoch,
     /// Unix time in milliseconds, by the writer's clock.
     pub at_ms: u64,
-    pub from: Option<BrokerLife>,
-    pub to: BrokerLife,
+    pub from: Option<BrokerIncarnation>,
+    pub to: BrokerIncarnation,
     pub trigger: Trigger,
     /// After a resignation, the old leader's reason.
     pub why: Option<String>,
@@ -126,7 +126,7 @@ impl Trigger {
 /// A leader's resignation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resignation {
-    pub by: BrokerLife,
+    pub by: BrokerIncarnation,
     pub why: String,
 }
 
@@ -155,7 +155,7 @@ pub struct Committed {
 pub struct UncleanElection {
     /// The first epoch of the forced leader.
     pub epoch: Epoch,
-    pub by: BrokerLife,
+    pub by: BrokerIncarnation,
     pub at_ms: u64,
     /// The forced leader's log end at the time.
     pub end: Offset,
@@ -498,6 +498,6 @@ fn taint(json: TaintJson) -> Result<(UncleanElection, UnknownFields, UnknownFiel
     Ok((taint, json.unknown, of_cleared))
 }
 
-pub(super) fn life(text: &str) -> Result<BrokerLife, String> {
+pub(super) fn life(text: &str) -> Result<BrokerIncarnation, String> {
     paths::parse_incarnation(text).ok_or_else(|| format!("{text:?} is not a broker incarnation"))
 }

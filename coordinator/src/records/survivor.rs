@@ -1,7 +1,7 @@
 //! The record of a sole survivor: a restarted ISR member that was elected although no other member
 //! could verify its log. It tells a replica that returns later whether the survivor lacked records.
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset};
 use serde::{Deserialize, Serialize};
 
 use super::history::life;
@@ -15,7 +15,7 @@ const SOLE_SURVIVORS_MAX: usize = 4;
 pub struct SoleSurvivor {
     /// The epoch that it won.
     pub epoch: Epoch,
-    pub by: BrokerLife,
+    pub by: BrokerIncarnation,
     /// The rank of its log then: the last epoch with more than a start record, and that epoch's end.
     pub last_epoch: Epoch,
     pub end: Offset,

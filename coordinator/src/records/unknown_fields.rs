@@ -4,7 +4,7 @@
 //! The fields are written back with their entry as long as that entry is unchanged. Replacing an
 //! entry drops them, because they described the old one.
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Member};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Member};
 
 use super::history::Cleared;
 use super::{Committed, Election, Resignation, UncleanElection, UnknownFields};
@@ -42,7 +42,7 @@ pub struct UnknownStateFields {
     pub(super) committed: UnknownEntryFields<Committed>,
     /// Keyed by the forced leader's epoch and incarnation, so that clearing the record keeps its
     /// fields.
-    pub(super) tainted: UnknownEntryFields<(Epoch, BrokerLife)>,
+    pub(super) tainted: UnknownEntryFields<(Epoch, BrokerIncarnation)>,
     pub(super) cleared: UnknownEntryFields<Cleared>,
 }
 

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use bellwether_client::{DeleteError, Outcome, QueueId, QueueOptions};
+use bellwether_client::admin::QueueId;
+use bellwether_client::{DeleteError, Outcome, QueueOptions};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use bellwether_client::UserName;
+use bellwether_client::admin::UserName;
 use futures::future::BoxFuture;
 
 use crate::Failure;

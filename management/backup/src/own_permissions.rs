@@ -1,7 +1,8 @@
 //! The permissions that an administrator grants itself for the time of a restore. The first user of
 //! a new cluster has none, and the backup's users are restored last.
 
-use bellwether_client::{Client, Grant, ManageError, Permissions, Put, UserName};
+use bellwether_client::Client;
+use bellwether_client::admin::{Grant, ManageError, Permissions, Put, UserName};
 use bellwether_coordinator::users::UserRecord;
 
 use crate::{Console, Failure};

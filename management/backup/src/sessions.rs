@@ -11,7 +11,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use bellwether_client::{Client, ErrorCode, ManageError};
+use bellwether_client::admin::ManageError;
+use bellwether_client::{Client, ErrorCode};
 use bellwether_management::operations::text::grouped;
 use bytes::{Buf as _, Bytes};
 use tempfile::NamedTempFile;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellwether_client::admin::{ManageError, PolicyDetails};
 use bellwether_client::{
-    Binding, Client, Destination, ExchangeName, ManageError, PolicyDetails, PolicyName, QueryError,
-    QueueName, VirtualHost,
+    Binding, Client, Destination, ExchangeName, PolicyName, QueryError, QueueName, VirtualHost,
 };
 
 use crate::steps::Present;

@@ -4,8 +4,9 @@ use bellwether_amqp::{
     STANDARD_EXCHANGES, downstream_of, exchange_arguments, exchange_options, hash_exchange,
     is_deduplicating, is_delayed,
 };
+use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::{
-    AmqpDeclaration, Client, DeclareError, ExchangeName, ExchangeOptions, QueueName, VirtualHost,
+    Client, DeclareError, ExchangeName, ExchangeOptions, QueueName, VirtualHost,
 };
 use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT, delay_queue_of};

@@ -1,6 +1,7 @@
 //! A user's permissions in one virtual host, in RabbitMQ's JSON form.
 
-use bellwether_client::{Grant, Permissions, UserName, VirtualHost};
+use bellwether_client::VirtualHost;
+use bellwether_client::admin::{Grant, Permissions, UserName};
 use serde_json::{Value, json};
 
 use crate::json::{Fields, Invalid};

@@ -1,6 +1,7 @@
 //! Parameters in RabbitMQ's JSON form. The broker validates their values.
 
-use bellwether_client::{Client, Component, ManageError, Parameter, VirtualHost};
+use bellwether_client::admin::{Component, ManageError, Parameter};
+use bellwether_client::{Client, VirtualHost};
 use serde_json::{Value, json};
 
 /// The parameter as in a definitions file.

@@ -4,9 +4,9 @@ use bellwether_amqp::options::{
     DEDUPLICATION_KEYS, Kind, PolicySettings, READS_DEDUPLICATION, Spec, UPSTREAM_KEYS, integer,
     key, upstream_choice,
 };
+use bellwether_client::admin::{ApplyTo, PolicyDetails};
 use bellwether_client::{
-    ApplyTo, ExchangeName, Policy, PolicyDetails, PolicyName, PolicyOptions, QueueLimits,
-    VirtualHost,
+    ExchangeName, Policy, PolicyName, PolicyOptions, QueueLimits, VirtualHost,
 };
 use bellwether_coordinator::records::LimitsJson;
 use bellwether_coordinator::users::Pattern;

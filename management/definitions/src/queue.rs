@@ -3,9 +3,8 @@
 
 use bellwether_amqp::options::{Kind, Settings, Spec, integer};
 use bellwether_amqp::{arguments_json, queue_options};
-use bellwether_client::{
-    AmqpDeclaration, Client, DeclareError, QueueName, QueueOptions, VirtualHost,
-};
+use bellwether_client::admin::AmqpDeclaration;
+use bellwether_client::{Client, DeclareError, QueueName, QueueOptions, VirtualHost};
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use serde_json::{Map, Value, json};
 

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_client::{Client, ManageError, QueueName, SessionSummary, TopicQuery};
+use bellwether_client::admin::{ManageError, SessionSummary, TopicQuery};
+use bellwether_client::{Client, QueueName};
 use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::session_of_queue;
 use bellwether_topics::{Filter, Machine, NodeId, Subscription, export};

@@ -1,6 +1,7 @@
 //! A topic permission in RabbitMQ's JSON form.
 
-use bellwether_client::{ExchangeName, TopicPermission, UserName, VirtualHost};
+use bellwether_client::admin::{TopicPermission, UserName};
+use bellwether_client::{ExchangeName, VirtualHost};
 use bellwether_coordinator::users::Pattern;
 use serde_json::{Value, json};
 

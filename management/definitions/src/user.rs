@@ -1,6 +1,7 @@
 //! Users in RabbitMQ's JSON form.
 
-use bellwether_client::{Account, AccountUpdate, Client, ManageError, Secret, UserName, limit};
+use bellwether_client::Client;
+use bellwether_client::admin::{Account, AccountUpdate, ManageError, Secret, UserName, limit};
 use serde_json::{Value, json};
 
 use crate::json::{Fields, Invalid};

@@ -1,6 +1,7 @@
 //! Virtual hosts in RabbitMQ's JSON form.
 
-use bellwether_client::{VirtualHost, VirtualHostOptions};
+use bellwether_client::VirtualHost;
+use bellwether_client::admin::VirtualHostOptions;
 use serde_json::{Value, json};
 
 use crate::json::{Fields, Invalid};

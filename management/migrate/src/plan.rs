@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_amqp::{Field, ReplyCode};
-use bellwether_client::{
-    Backlog, Client, Destination, DryRun, DryRunAnswer, ManageError, ProducerError, QueryError,
-    QueueName, QueueSummary,
-};
+use bellwether_client::admin::{Backlog, DryRun, DryRunAnswer, ManageError};
+use bellwether_client::{Client, Destination, ProducerError, QueryError, QueueName, QueueSummary};
 use bellwether_definitions::{is_mqtt_session, persistent_client_ids};
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use futures::{StreamExt, TryStreamExt};

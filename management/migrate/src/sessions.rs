@@ -2,7 +2,8 @@
 //! queue per client.
 
 use bellwether_amqp::ReplyCode;
-use bellwether_client::{Client, MovedMessage, QueueName};
+use bellwether_client::admin::MovedMessage;
+use bellwether_client::{Client, QueueName};
 use bellwether_protocol::topic_log::session_queue;
 
 use crate::convert::Converted;

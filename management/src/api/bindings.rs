@@ -3,8 +3,9 @@
 use axum::http::{HeaderName, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bellwether_client::admin::TopologyQuery;
 use bellwether_client::{
-    Binding, Client, Destination, ExchangeKind, ExchangeName, QueueName, TopologyQuery, VirtualHost,
+    Binding, Client, Destination, ExchangeKind, ExchangeName, QueueName, VirtualHost,
 };
 use bellwether_definitions::binding;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};

@@ -4,7 +4,8 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use bellwether_client::{Client, VirtualHost, VirtualHostSummary};
+use bellwether_client::admin::VirtualHostSummary;
+use bellwether_client::{Client, VirtualHost};
 use bellwether_definitions::{
     Cluster, Document, Error, Existing, Import, Login, export_cluster, export_virtual_host,
 };

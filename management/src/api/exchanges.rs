@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use axum::http::StatusCode;
+use bellwether_client::admin::{ExchangeDetails, TopologyQuery};
 use bellwether_client::stats::{ExchangeStats, Page, QueueActivity};
 use bellwether_client::{
-    Client, DeclareError, ErrorCode, ExchangeDetails, ExchangeName, PolicyName, QueryError,
-    TopologyQuery, VirtualHost,
+    Client, DeclareError, ErrorCode, ExchangeName, PolicyName, QueryError, VirtualHost,
 };
 use bellwether_definitions::Exchange;
 use futures::future::try_join_all;

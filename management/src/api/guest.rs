@@ -1,7 +1,8 @@
 //! The built-in guest of a development cluster, shown as RabbitMQ's `guest`. It has no record and
 //! full access everywhere, until a request restricts it and so turns it into a stored user.
 
-use bellwether_client::{Account, Client, Grant, Permissions, Put, UserName};
+use bellwether_client::Client;
+use bellwether_client::admin::{Account, Grant, Permissions, Put, UserName};
 use bellwether_definitions::user::User;
 use serde_json::json;
 

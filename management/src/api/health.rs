@@ -4,8 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::http::StatusCode;
+use bellwether_client::admin::BrokerAddress;
 use bellwether_client::stats::{BrokerStats, QueueQuery, QueueState, QueueStats};
-use bellwether_client::{BrokerAddress, Client, QueryError};
+use bellwether_client::{Client, QueryError};
 use bellwether_protocol::topic_log::is_topic_log;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! `/api/vhost-limits` and `/api/user-limits`. Only an administrator changes them.
 
 use axum::http::StatusCode;
-use bellwether_client::{UserName, limit};
+use bellwether_client::admin::{UserName, limit};
 use bellwether_definitions::limits;
 use serde_json::{Value, json};
 

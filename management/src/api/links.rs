@@ -1,7 +1,8 @@
 //! The status of links: RabbitMQ's `/api/shovels` and `/api/federation-links`, and one list of both.
 
+use bellwether_client::admin::{Component, ParameterName};
 use bellwether_client::stats::{LinkActivity, LinkKind, LinkState, LinkStats};
-use bellwether_client::{BrokerId, Component, ParameterName, VirtualHost};
+use bellwether_client::{BrokerId, VirtualHost};
 use serde_json::{Value, json};
 
 use super::input::Segments;

@@ -1,7 +1,8 @@
 //! `/api/nodes`: the brokers, under names like RabbitMQ's.
 
+use bellwether_client::BrokerId;
+use bellwether_client::admin::Drain;
 use bellwether_client::stats::{BrokerFacts, BrokerStats, Churn, Meter};
-use bellwether_client::{BrokerId, Drain};
 use serde_json::{Value, json};
 
 use super::input::Segments;

@@ -1,6 +1,6 @@
 //! `/api/operator-policies`. They are parameters, which the broker validates.
 
-use bellwether_client::{Component, Parameter, ParameterName, PutOutcome};
+use bellwether_client::admin::{Component, Parameter, ParameterName, PutOutcome};
 use bellwether_definitions::parameter;
 use serde_json::{Value, json};
 

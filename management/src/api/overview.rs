@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 
 use axum::http::StatusCode;
+use bellwether_client::admin::ClusterId;
 use bellwether_client::stats::{ExchangeStats, Overview, Totals};
-use bellwether_client::{BrokerId, ClusterId, ExchangeKind};
+use bellwether_client::{BrokerId, ExchangeKind};
 use bellwether_definitions::CLUSTER_NAME_SETTING;
 use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::DELAYED_TYPE;

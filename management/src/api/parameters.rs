@@ -2,7 +2,7 @@
 //! of limits and operator policies.
 
 use axum::http::StatusCode;
-use bellwether_client::{Component, Parameter, ParameterName, PutOutcome, UserName};
+use bellwether_client::admin::{Component, Parameter, ParameterName, PutOutcome, UserName};
 use bellwether_definitions::parameter;
 use serde_json::{Value, json};
 

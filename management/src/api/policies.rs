@@ -1,7 +1,8 @@
 //! `/api/policies`. Patterns and definitions are converted, and shown as they were given.
 
 use axum::http::StatusCode;
-use bellwether_client::{Client, PolicyDetails, Put, PutOutcome, VirtualHost};
+use bellwether_client::admin::{PolicyDetails, Put, PutOutcome};
+use bellwether_client::{Client, VirtualHost};
 use bellwether_definitions::policy;
 use serde_json::{Value, json};
 

@@ -1,7 +1,8 @@
 //! `/api/topic-permissions`. All of it requires an administrator.
 
 use axum::http::StatusCode;
-use bellwether_client::{AccountUpdate, ManageError, Put, TopicPermission, UserName, VirtualHost};
+use bellwether_client::VirtualHost;
+use bellwether_client::admin::{AccountUpdate, ManageError, Put, TopicPermission, UserName};
 use bellwether_definitions::topic;
 use serde_json::json;
 

@@ -3,11 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellwether_client::admin::{ExchangeDetails, ExchangeSummary, TopologyQuery};
 use bellwether_client::stats::Page;
-use bellwether_client::{
-    Binding, Client, ExchangeDetails, ExchangeKind, ExchangeName, ExchangeSummary, RoutingKey,
-    TopologyQuery, VirtualHost,
-};
+use bellwether_client::{Binding, Client, ExchangeKind, ExchangeName, RoutingKey, VirtualHost};
 use bellwether_definitions::Exchange;
 use regex::Regex;
 

@@ -1,10 +1,10 @@
 //! `/api/users` and `/api/permissions`. All of it requires an administrator.
 
 use axum::http::StatusCode;
-use bellwether_client::{
-    Account, Client, HashAlgorithm, ManageError, PasswordHash, Put, PutOutcome, UserError,
-    UserName, VirtualHost,
+use bellwether_client::admin::{
+    Account, HashAlgorithm, ManageError, PasswordHash, Put, PutOutcome, UserError, UserName,
 };
+use bellwether_client::{Client, VirtualHost};
 use bellwether_definitions::grant;
 use bellwether_definitions::user::{self, User};
 use serde_json::{Value, json};

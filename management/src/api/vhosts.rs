@@ -1,8 +1,9 @@
 //! `/api/vhosts`: listing, adding and deleting virtual hosts.
 
 use axum::http::StatusCode;
+use bellwether_client::VirtualHost;
+use bellwether_client::admin::{Put, PutOutcome, VirtualHostOptions, VirtualHostSummary};
 use bellwether_client::stats::Totals;
-use bellwether_client::{Put, PutOutcome, VirtualHost, VirtualHostOptions, VirtualHostSummary};
 use bellwether_definitions::{grant, vhost};
 use serde_json::{Value, json};
 

@@ -1,11 +1,14 @@
 //! Converts the client's errors to responses. The outcome is examined first, so that an unknown
 //! outcome never reads as "not done" (G11).
 
+use bellwether_client::admin::{
+    DrainError, InvalidBasis, InvalidPassword, ManageError, MoveError, MoveFailure, PauseError,
+    PolicyError, RecoverError, SettingError, UserError,
+};
 use bellwether_client::{
-    BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,
-    FlushError, InvalidArguments, InvalidBasis, InvalidMessage, InvalidName, InvalidPassword,
-    ManageError, MoveError, MoveFailure, Outcome, PauseError, PolicyError, ProducerError,
-    PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError, UserError,
+    BindError, ConnectError, ConsumeError, DeclareError, DeleteError, ErrorCode, FlushError,
+    InvalidArguments, InvalidMessage, InvalidName, Outcome, ProducerError, PublishError,
+    PurgeError, QueryError, SettleError,
 };
 use bellwether_definitions::Invalid;
 

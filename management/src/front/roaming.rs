@@ -8,7 +8,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use bellwether_client::{BrokerId, UserName};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::UserName;
 use serde::{Deserialize, Serialize};
 
 use super::sessions::{self, Key, Session, Sessions};

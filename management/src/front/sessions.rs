@@ -95,7 +95,7 @@ pub(super) fn key(secret: &str) -> Key {
 mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
-    use bellwether_client::UserName;
+    use bellwether_client::admin::UserName;
 
     use super::*;
 

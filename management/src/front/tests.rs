@@ -4,7 +4,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bellwether_client::{BrokerId, Client, ClusterId, ConnectError, VirtualHost};
+use bellwether_client::admin::ClusterId;
+use bellwether_client::{BrokerId, Client, ConnectError, VirtualHost};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 

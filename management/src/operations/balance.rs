@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use bellwether_client::{
-    BalanceReport, BrokerId, BrokerUsage, Client, ErrorCode, MoveDetail, Moved, QueryError,
-};
+use bellwether_client::admin::{BalanceReport, BrokerUsage, MoveDetail, MoveKind};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError};
 use serde_json::{Value, json};
 
 use super::text::size;
@@ -46,9 +45,9 @@ pub fn usage_json(usage: &BrokerUsage) -> Value {
 pub fn move_json(one: &MoveDetail) -> Value {
     // Scripts depend on these values.
     let what = match (one.what, one.from) {
-        (Moved::Leadership, _) => "leadership",
-        (Moved::Copy, Some(_)) => "copy",
-        (Moved::Copy, None) => "missing copy",
+        (MoveKind::Leadership, _) => "leadership",
+        (MoveKind::Copy, Some(_)) => "copy",
+        (MoveKind::Copy, None) => "missing copy",
     };
     json!({
         "virtual_host": one.virtual_host.as_str(),

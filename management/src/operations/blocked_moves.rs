@@ -1,9 +1,7 @@
 //! Describes the replicas and leaderships that no broker can take, with possible fixes.
 
-use bellwether_client::{
-    BrokerId, Client, ClusterStatus, Drain, ErrorCode, Moved, QueryError, QueueName, Stuck,
-    StuckQueues, VirtualHost,
-};
+use bellwether_client::admin::{ClusterStatus, Drain, MoveKind, Stuck, StuckQueues};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueName, VirtualHost};
 
 use super::text::{brokers, counted, qualified_name, some_of};
 
@@ -51,18 +49,18 @@ fn describe_problem(one: &StuckQueues, takers: &[BrokerId]) -> String {
         many => format!("only {} are eligible", brokers(many)),
     };
     match (one.what, one.missing) {
-        (Moved::Copy, false) if takers.len() >= usize::from(one.copies) => format!(
+        (MoveKind::Copy, false) if takers.len() >= usize::from(one.copies) => format!(
             "{queues} {need} two racks, but {may}, so a replica has nowhere to go in a second rack"
         ),
-        (Moved::Copy, false) => {
+        (MoveKind::Copy, false) => {
             format!("{queues} {need} {copies}{each}, but {may}, so a replica has nowhere to go")
         }
-        (Moved::Copy, true) => {
+        (MoveKind::Copy, true) => {
             format!(
                 "{queues} {need} {copies}{each}, but {may}, so missing replicas cannot be created"
             )
         }
-        (Moved::Leadership, _) => format!(
+        (MoveKind::Leadership, _) => format!(
             "{queues} {are} led by a drained broker and {have} no other replica on a broker that \
              may lead"
         ),
@@ -71,7 +69,7 @@ fn describe_problem(one: &StuckQueues, takers: &[BrokerId]) -> String {
 
 /// Suggests ways to make more brokers eligible.
 fn remedy(
-    what: Moved,
+    what: MoveKind,
     stuck: &Stuck,
     status: &ClusterStatus,
     supposed: Option<BrokerId>,
@@ -101,10 +99,10 @@ fn remedy(
 
 /// Whether cancelling `drain` would make a broker eligible for `what`. A broker drained only of
 /// leaderships already accepts replicas.
-fn undo_would_help(drain: Option<Drain>, what: Moved) -> bool {
+fn undo_would_help(drain: Option<Drain>, what: MoveKind) -> bool {
     match (drain, what) {
-        (None, _) | (Some(Drain::Leaderships), Moved::Copy) => false,
-        (Some(Drain::Copies), _) | (Some(Drain::Leaderships), Moved::Leadership) => true,
+        (None, _) | (Some(Drain::Leaderships), MoveKind::Copy) => false,
+        (Some(Drain::Copies), _) | (Some(Drain::Leaderships), MoveKind::Leadership) => true,
     }
 }
 

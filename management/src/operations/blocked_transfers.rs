@@ -4,8 +4,9 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use bellwether_client::admin::ClusterStatus;
 use bellwether_client::stats::BlockedTransfer;
-use bellwether_client::{BrokerId, Client, ClusterStatus, ErrorCode, QueryError};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError};
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 use futures::future::join_all;
 use serde_json::{Value, json};

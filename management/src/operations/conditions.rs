@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bellwether_client::admin::AffectedQueues;
 use bellwether_client::stats::{BrokerCondition, BrokerConditions};
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, Troubled};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError};
 use serde_json::{Value, json};
 
 use super::text::{brokers, size, vhost_flag};
@@ -247,7 +248,7 @@ pub fn with_condition(mut object: Value, condition: &BrokerCondition, free: Opti
 }
 
 /// Formats queues as "3 (orders, jobs in shop, and others)".
-fn counted_names(queues: &Troubled) -> String {
+fn counted_names(queues: &AffectedQueues) -> String {
     let names = queues.first.iter().map(|(host, name)| match host.as_str() {
         "/" => name.to_string(),
         host => format!("{name} in {host}"),

@@ -1,7 +1,8 @@
 //! Queue diagnosis: turns the gathered facts into a verdict, a list of problems and advice for the
 //! operator. Does no I/O.
 
-use bellwether_client::{BrokerId, CopyRole, CopyStatus, Drain, Member};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::{Drain, Member, ReplicaDetail, ReplicaRole};
 use bellwether_coordinator::recovery::{Candidate, Wait};
 
 use super::facts::{Facts, ReplicaReport};
@@ -560,7 +561,7 @@ fn awaiting_verification(facts: &Facts, survivor: BrokerId, missing: Vec<String>
 fn unreachable_coordinator(facts: &Facts) -> Explanation {
     let queue = &facts.condition.queue;
     let serves = facts.hosts.iter().find(|holder| {
-        holder.replica().is_some_and(|copy| copy.role == CopyRole::Serves && !copy.starved)
+        holder.replica().is_some_and(|copy| copy.role == ReplicaRole::Serves && !copy.starved)
     });
     let sentence = match serves {
         Some(leader) => format!(
@@ -608,7 +609,7 @@ fn replica_problems(facts: &Facts) -> Vec<String> {
                      replaced, or it has not created one yet."
                 )
             }
-            ReplicaReport::Replica(copy) if copy.role == CopyRole::Stopped => format!(
+            ReplicaReport::Replica(copy) if copy.role == ReplicaRole::Stopped => format!(
                 "The replica on broker {broker} ({place}) has stopped: {}.",
                 copy.why.as_deref().unwrap_or("no reason given")
             ),
@@ -621,7 +622,7 @@ fn replica_problems(facts: &Facts) -> Vec<String> {
                     copy.why.as_deref().map(|why| format!(" ({why})")).unwrap_or_default()
                 )
             }
-            ReplicaReport::Replica(copy) if copy.role == CopyRole::Fetches => format!(
+            ReplicaReport::Replica(copy) if copy.role == ReplicaRole::Fetches => format!(
                 "The replica on broker {broker} ({place}) is being rebuilt{}.",
                 copy.why.as_deref().map(|why| format!(": {why}")).unwrap_or_default()
             ),
@@ -635,7 +636,7 @@ fn replica_problems(facts: &Facts) -> Vec<String> {
                 let behind = behind(facts, copy);
                 format!("The replica on broker {broker} is not in sync{behind}{why}.")
             }
-            ReplicaReport::Replica(CopyStatus { why: Some(why), .. }) => {
+            ReplicaReport::Replica(ReplicaDetail { why: Some(why), .. }) => {
                 format!("The replica on broker {broker} ({place}) is unhealthy: {why}.")
             }
             _ => continue,
@@ -646,7 +647,7 @@ fn replica_problems(facts: &Facts) -> Vec<String> {
 }
 
 /// Explains why a replica is out of sync, from the log end offsets and the leader's view of it.
-fn behind(facts: &Facts, copy: &CopyStatus) -> String {
+fn behind(facts: &Facts, copy: &ReplicaDetail) -> String {
     let ends = facts.hosts.iter().filter_map(|holder| holder.replica()).map(|copy| copy.log_end.0);
     let lacks = ends.max().unwrap_or_default().saturating_sub(copy.log_end.0);
     let Some(leader) = facts.leader() else {

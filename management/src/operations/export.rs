@@ -5,7 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bellwether_client::{BrowsedMessage, Client, ManageError, Message, ProducerBuilder, tag};
+use bellwether_client::admin::{BrowsedMessage, ManageError, tag};
+use bellwether_client::{Client, Message, ProducerBuilder};
 use bellwether_protocol::message::{MESSAGE_BYTES_MAX, PRIORITY_MAX};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

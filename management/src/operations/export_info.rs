@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 
-use bellwether_client::{BrowsedMessage, HeaderValue, Headers, MessageProperties};
+use bellwether_client::admin::BrowsedMessage;
+use bellwether_client::{HeaderValue, Headers, MessageProperties};
 use bellwether_protocol::amqp_properties::{ENVELOPE, SECTIONS};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};

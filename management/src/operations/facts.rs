@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use bellwether_client::recovery::BrokerRecovery;
-use bellwether_client::{
-    BrokerAddress, BrokerId, Client, CopyRole, CopyStatus, ErrorCode, Member, Offset, QueryError,
-    QueueClass, QueueCondition, QueueName,
+use bellwether_client::admin::{
+    BrokerAddress, Member, Offset, QueueCondition, ReplicaDetail, ReplicaRole,
 };
+use bellwether_client::recovery::BrokerRecovery;
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueClass, QueueName};
 use bellwether_protocol::client::ReplicaEvidence;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
@@ -21,7 +21,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A broker's response to a replica status query.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReplicaReport {
-    Replica(CopyStatus),
+    Replica(ReplicaDetail),
     /// The broker has no replica of the queue.
     NoReplica,
     /// The broker is registered as live but did not respond.
@@ -40,7 +40,7 @@ pub struct ReplicaHost {
 }
 
 impl ReplicaHost {
-    pub fn replica(&self) -> Option<&CopyStatus> {
+    pub fn replica(&self) -> Option<&ReplicaDetail> {
         match &self.report {
             ReplicaReport::Replica(copy) => Some(copy),
             ReplicaReport::NoReplica | ReplicaReport::NoResponse(_) | ReplicaReport::Down => None,
@@ -96,9 +96,9 @@ impl Facts {
 
     /// The status of ISR member `member`, if its broker still has that replica and reports it as
     /// usable.
-    pub fn usable(&self, member: Member) -> Option<&CopyStatus> {
+    pub fn usable(&self, member: Member) -> Option<&ReplicaDetail> {
         let copy = self.host(member.broker)?.replica()?;
-        let fit = !matches!(copy.role, CopyRole::Stopped | CopyRole::Fetches);
+        let fit = !matches!(copy.role, ReplicaRole::Stopped | ReplicaRole::Fetches);
         (fit && copy.member == member).then_some(copy)
     }
 
@@ -212,7 +212,7 @@ async fn disk_of(client: &Client, address: &BrokerAddress) -> Disk {
     }
 }
 
-fn report_of(answer: Result<Option<CopyStatus>, QueryError>) -> ReplicaReport {
+fn report_of(answer: Result<Option<ReplicaDetail>, QueryError>) -> ReplicaReport {
     match answer {
         Ok(Some(copy)) => ReplicaReport::Replica(copy),
         Ok(None) => ReplicaReport::NoReplica,

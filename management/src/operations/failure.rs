@@ -3,11 +3,13 @@
 
 use std::io;
 
+use bellwether_client::admin::{
+    DrainError, ManageError, MoveFailure, PauseError, PlaceError, PolicyError, RecoverError,
+    SettingError, UpgradeError, UserError,
+};
 use bellwether_client::{
-    BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, FlushError,
-    ManageError, MoveFailure, Outcome, PauseError, PlaceError, PolicyError, ProducerError,
-    PublishError, PurgeError, QueryError, RecoverError, RequestError, SettingError, SettleError,
-    UpgradeError, UserError,
+    BindError, ConnectError, ConsumeError, DeclareError, DeleteError, FlushError, Outcome,
+    ProducerError, PublishError, PurgeError, QueryError, RequestError, SettleError,
 };
 use bellwether_definitions::Error;
 

@@ -1,6 +1,6 @@
 //! Message groups: the JSON form of a queue's groups.
 
-use bellwether_client::{Group, Groups};
+use bellwether_client::admin::{Group, Groups};
 use serde_json::{Value, json};
 
 use super::text::hex;

@@ -4,11 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bellwether_client::admin::{AffectedQueues, BrokerAddress, ClusterStatus, HealthReport};
 use bellwether_client::stats::BrokerCondition;
-use bellwether_client::{
-    Attention, BrokerAddress, BrokerId, Client, ClusterStatus, ErrorCode, QueryError, QueueName,
-    Troubled, VirtualHost,
-};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueName, VirtualHost};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::blocked_transfers::BlockedTransfers;
@@ -60,7 +58,7 @@ pub enum Severity {
 pub enum Subject {
     /// The cluster, or the brokers that the text names.
     Cluster,
-    Queues(Troubled),
+    Queues(AffectedQueues),
     Replicas {
         count: u64,
         first: BTreeSet<(VirtualHost, QueueName, BrokerId)>,
@@ -68,7 +66,7 @@ pub enum Subject {
 }
 
 /// One broker's health report, or the reason it is unavailable.
-pub type BrokerReport = (BrokerId, Result<Attention, ReportError>);
+pub type BrokerReport = (BrokerId, Result<HealthReport, ReportError>);
 
 /// Why a live broker returned no health report.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,10 +123,10 @@ pub struct HealthView {
     pub status: ClusterStatus,
     answers: Vec<BrokerReport>,
     /// Each category holds the report of the broker with the highest count.
-    pub without_leader: Troubled,
-    pub tainted: Troubled,
-    pub below_min_isr: Troubled,
-    pub under_replicated: Troubled,
+    pub without_leader: AffectedQueues,
+    pub tainted: AffectedQueues,
+    pub below_min_isr: AffectedQueues,
+    pub under_replicated: AffectedQueues,
     /// Blocked replica and leadership moves, one line each.
     stuck: Vec<String>,
     pub conditions: Conditions,
@@ -144,7 +142,7 @@ pub struct HealthView {
 impl HealthView {
     /// Merges the reports, keeping the worst value in each category.
     pub fn new(status: &ClusterStatus, answers: &[BrokerReport], stuck: Vec<String>) -> HealthView {
-        let worst = |counted: u64, category: fn(&Attention) -> &Troubled| {
+        let worst = |counted: u64, category: fn(&HealthReport) -> &AffectedQueues| {
             let reports = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
             let highest = reports.map(category).rev().max_by_key(|queues| queues.count);
             let mut worst = highest.cloned().unwrap_or_default();
@@ -179,7 +177,7 @@ impl HealthView {
     /// The issues, most severe first, and within each severity causes before their effects. Empty
     /// when the cluster is healthy.
     pub fn issues(&self) -> Vec<Issue> {
-        let reports: Vec<&Attention> =
+        let reports: Vec<&HealthReport> =
             self.answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
         let mut all = self.broker_issues(&reports);
         all.extend(self.queue_issues(&reports));
@@ -188,10 +186,10 @@ impl HealthView {
     }
 
     /// What is wrong with the coordinator and the brokers.
-    fn broker_issues(&self, reports: &[&Attention]) -> Vec<Issue> {
+    fn broker_issues(&self, reports: &[&HealthReport]) -> Vec<Issue> {
         use Degradation::{ClockDisputed, ClockSkewed, DiskFull, DiskStalled, Slow};
         use Severity::{Critical, Warning};
-        let on_brokers = |severity, has_issue: fn(&Attention) -> bool, what: &'static str| {
+        let on_brokers = |severity, has_issue: fn(&HealthReport) -> bool, what: &'static str| {
             let affected = reports.iter().filter(move |one| has_issue(one));
             affected.map(move |one| issue(severity, format!("Broker {} {what}.", one.broker)))
         };
@@ -223,7 +221,7 @@ impl HealthView {
     }
 
     /// What is wrong with queues, links and tenants.
-    fn queue_issues(&self, reports: &[&Attention]) -> Vec<Issue> {
+    fn queue_issues(&self, reports: &[&HealthReport]) -> Vec<Issue> {
         use Severity::{Critical, Warning};
         let warning = |text| issue(Warning, text);
         let has_answered = |broker| reports.iter().any(|one| one.broker == broker);
@@ -257,7 +255,7 @@ impl HealthView {
 
     /// A broker's own report counts as well as its registration, which it cannot update without
     /// the coordinator.
-    fn degradations(&self, reports: &[&Attention]) -> Vec<(BrokerId, Degradation)> {
+    fn degradations(&self, reports: &[&HealthReport]) -> Vec<(BrokerId, Degradation)> {
         let mut merged: BTreeMap<BrokerId, BrokerCondition> =
             self.conditions.registered.brokers.iter().cloned().collect();
         for report in reports {
@@ -296,7 +294,7 @@ fn issue(severity: Severity, text: String) -> Issue {
     Issue { severity, text, subject: Subject::Cluster }
 }
 
-fn queues(severity: Severity, what: &str, troubled: &Troubled) -> Option<Issue> {
+fn queues(severity: Severity, what: &str, troubled: &AffectedQueues) -> Option<Issue> {
     (troubled.count > 0).then(|| Issue {
         severity,
         text: format!("Queues {what}: {}", grouped(troubled.count)),
@@ -305,9 +303,9 @@ fn queues(severity: Severity, what: &str, troubled: &Troubled) -> Option<Issue> 
 }
 
 /// Orphaned logs have an issue of their own.
-fn stopped(reports: &[&Attention], leftovers: &ClusterLeftovers) -> Option<Issue> {
+fn stopped(reports: &[&HealthReport], leftovers: &ClusterLeftovers) -> Option<Issue> {
     let orphans = leftovers.orphans();
-    let others = |one: &&Attention| {
+    let others = |one: &&HealthReport| {
         let own = orphans.iter().filter(|(.., broker)| *broker == one.broker);
         one.stopped_count.saturating_sub(own.count() as u64)
     };
@@ -325,7 +323,7 @@ fn stopped(reports: &[&Attention], leftovers: &ClusterLeftovers) -> Option<Issue
 
 /// Reports a rejected or expiring certificate. Open connections keep working, so the problem would
 /// otherwise stay hidden until clients reconnect.
-fn certificate_issue(one: &Attention) -> Option<String> {
+fn certificate_issue(one: &HealthReport) -> Option<String> {
     let refused = one.certificate_refused.then_some(
         "rejected its new certificate files and still uses the old ones: see its log for the \
          reason",

@@ -1,6 +1,7 @@
 //! Gathers the one health report that `cluster status`, `top`, the HTTP API and the web UI show.
 
-use bellwether_client::{BalanceReport, Client, ClusterStatus, MoveProgress, QueryError};
+use bellwether_client::admin::{BalanceReport, ClusterStatus, MoveProgress};
+use bellwether_client::{Client, QueryError};
 
 use super::blocked_transfers::BlockedTransfers;
 use super::conditions::Conditions;

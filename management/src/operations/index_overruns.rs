@@ -4,9 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bellwether_client::{
-    BrokerId, Client, ClusterStatus, ErrorCode, QueryError, QueueName, VirtualHost,
-};
+use bellwether_client::admin::ClusterStatus;
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueName, VirtualHost};
 use futures::future::join_all;
 
 use super::health::{Issue, Severity, Subject};

@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bellwether_client::admin::ClusterStatus;
 use bellwether_client::leftovers::BrokerLeftovers;
-use bellwether_client::{
-    BrokerId, Client, ClusterStatus, ErrorCode, QueryError, QueueName, VirtualHost,
-};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueName, VirtualHost};
 use bellwether_protocol::client::{Leftovers, OfflineFiles};
 use futures::future::join_all;
 

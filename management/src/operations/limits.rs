@@ -4,8 +4,9 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use bellwether_client::admin::limit;
 use bellwether_client::stats::{ClientQuery, LimitUse, QueueQuery, QueueSort};
-use bellwether_client::{Client, ErrorCode, QueryError, QueueName, VirtualHost, limit};
+use bellwether_client::{Client, ErrorCode, QueryError, QueueName, VirtualHost};
 use futures::future::join_all;
 use tokio::time::timeout;
 

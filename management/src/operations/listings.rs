@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{
-    Account, Client, ErrorCode, Grant, ManageError, PolicyDetails, QueryError, UserSummary, UserTag,
-};
+use bellwether_client::admin::{Account, Grant, ManageError, PolicyDetails, UserSummary, UserTag};
+use bellwether_client::{Client, ErrorCode, QueryError};
 use bellwether_protocol::partitions::PartitionedStream;
 
 use super::failure::Failure;

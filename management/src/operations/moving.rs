@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bellwether_client::admin::{MoveError, MoveFailure, Mover};
 use bellwether_client::{
-    Client, Described, HeaderValue, Headers, MoveError, MoveFailure, Mover, Outcome, Overflow,
-    QueryError, QueueName,
+    Client, Described, HeaderValue, Headers, Outcome, Overflow, QueryError, QueueName,
 };
 use tokio::time::Instant;
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bellwether_client::{Client, CursorName, Partition, PartitionedStream, StreamReport};
+use bellwether_client::admin::{CursorName, StreamReport};
+use bellwether_client::{Client, Partition, PartitionedStream};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 

@@ -1,7 +1,8 @@
 //! Removing chosen messages so that each one's outcome is known. A saved copy of a message that was
 //! not removed must not be published again.
 
-use bellwether_client::{Basis, Client, Outcome, PurgeError};
+use bellwether_client::admin::Basis;
+use bellwether_client::{Client, Outcome, PurgeError};
 use bellwether_protocol::ids::Offset;
 use futures::future::join_all;
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use bellwether_client::{Client, ClusterStatus, MoveProgress};
+use bellwether_client::Client;
+use bellwether_client::admin::{ClusterStatus, MoveProgress};
 
 use super::text::grouped;
 

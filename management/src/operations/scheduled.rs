@@ -1,6 +1,7 @@
 //! Scheduled messages: a page of them by due time, with enough of each to recognize it.
 
-use bellwether_client::{BrowsedMessage, Client, QueryError, QueueName, ScheduledMessage};
+use bellwether_client::admin::{BrowsedMessage, ScheduledMessage};
+use bellwether_client::{Client, QueryError, QueueName};
 use futures::{StreamExt, TryStreamExt};
 use serde::Serialize;
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use bellwether_client::{Client, RetainedMessage, SessionSummary, TopicTotals};
+use bellwether_client::Client;
+use bellwether_client::admin::{RetainedMessage, SessionSummary, TopicTotals};
 use serde_json::{Value, json};
 
 use super::health::{Issue, Severity, Subject};

@@ -2,7 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bellwether_client::{CursorSummary, StreamPosition, StreamReport};
+use bellwether_client::StreamPosition;
+use bellwether_client::admin::{CursorSummary, StreamReport};
 use serde_json::{Value, json};
 
 /// The retained offsets, and each cursor with its lag.

@@ -1,7 +1,7 @@
 //! Load balancing: the brokers' loads, the controller's moves, and an operator's placement of one
 //! queue. Older brokers reject these requests.
 
-use super::Moved;
+use super::MoveKind;
 use super::stats::record;
 use crate::ids::{BrokerId, QueueId};
 use crate::names::{QueueName, VirtualHost};
@@ -60,7 +60,7 @@ record! {
         /// The queue's name.
         queue: QueueName,
         /// Whether a replica or the leadership moves.
-        what: Moved,
+        what: MoveKind,
         /// The source broker, or `None` if a missing replica is created.
         from: Option<BrokerId>,
         /// The destination broker.

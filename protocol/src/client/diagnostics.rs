@@ -2,7 +2,7 @@
 //! request for an unclean leader election.
 
 use super::{Drain, QueueSummary};
-use crate::ids::{BrokerId, BrokerLife, Epoch, Member, Offset};
+use crate::ids::{BrokerId, BrokerIncarnation, Epoch, Member, Offset};
 use crate::names::{QueueName, VirtualHost};
 use crate::wire::{wire_enum, wire_struct};
 
@@ -16,7 +16,7 @@ pub struct QueueCondition {
     /// True if read from the coordinator for this response; false if from the broker's cache.
     pub fresh: bool,
     /// The leader's broker and incarnation.
-    pub leader: Option<BrokerLife>,
+    pub leader: Option<BrokerIncarnation>,
     /// The in-sync replicas.
     pub isr: Vec<Member>,
     /// The declared replica count.
@@ -39,7 +39,7 @@ pub struct QueueCondition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LiveBroker {
     /// The broker and its incarnation.
-    pub life: BrokerLife,
+    pub life: BrokerIncarnation,
     /// The broker's client address.
     pub address: String,
 }
@@ -48,7 +48,7 @@ pub struct LiveBroker {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resigned {
     /// The leader that resigned.
-    pub by: BrokerLife,
+    pub by: BrokerIncarnation,
     /// The reason it gave.
     pub why: String,
 }
@@ -75,7 +75,7 @@ pub struct TaintNote {
     /// The first epoch of the forced leader.
     pub epoch: Epoch,
     /// The forced leader.
-    pub by: BrokerLife,
+    pub by: BrokerIncarnation,
     /// The election time, in Unix milliseconds.
     pub at_ms: u64,
     /// The forced leader's log end offset.
@@ -103,28 +103,28 @@ pub struct ReplicaStatus {
     /// The broker.
     pub broker: BrokerId,
     /// The broker's replica, if it has one.
-    pub copy: Option<CopyStatus>,
+    pub copy: Option<ReplicaDetail>,
 }
 
-impl CopyStatus {
-    /// How [`CopyStatus::why`] begins while a restarted replica may not campaign.
+impl ReplicaDetail {
+    /// How [`ReplicaDetail::why`] begins while a restarted replica may not campaign.
     pub const UNVERIFIED: &str = "its log is unverified";
 
     /// Whether the queue needs a leader, and this restarted replica waits to compare its log with
     /// that of another in-sync replica.
     #[must_use]
     pub fn is_unverified(&self) -> bool {
-        self.why.as_deref().is_some_and(|why| why.starts_with(CopyStatus::UNVERIFIED))
+        self.why.as_deref().is_some_and(|why| why.starts_with(ReplicaDetail::UNVERIFIED))
     }
 }
 
 /// The details of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CopyStatus {
+pub struct ReplicaDetail {
     /// The replica's identity.
     pub member: Member,
     /// The replica's current role.
-    pub role: CopyRole,
+    pub role: ReplicaRole,
     /// The replica's problem, if any.
     pub why: Option<String>,
     /// The replica leads but has too few in-sync replicas to confirm publishes.
@@ -149,7 +149,7 @@ pub struct CopyStatus {
     /// The last message's arrival time in Unix milliseconds, if known.
     pub last_message_ms: Option<u64>,
     /// On a leader, the health of its followers.
-    pub others: Vec<CopyHealth>,
+    pub others: Vec<FollowerHealth>,
     /// The first offset of the log's last epoch. Older brokers always send `None`.
     pub epoch_start: Option<Offset>,
     /// The part of `enqueued` below the requested offset. `None` if no offset was requested, a
@@ -159,7 +159,7 @@ pub struct CopyStatus {
 
 /// A replica's role in replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum CopyRole {
+pub enum ReplicaRole {
     /// Idle: there is no leader, or the replica does not know of one.
     Waits,
     /// Following a leader.
@@ -178,7 +178,7 @@ pub enum CopyRole {
 
 /// A follower's health as seen by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CopyHealth {
+pub struct FollowerHealth {
     /// The follower's identity.
     pub member: Member,
     /// In the in-sync set.
@@ -201,9 +201,9 @@ pub struct ElectionReport {
     /// The election time, in Unix milliseconds.
     pub at_ms: u64,
     /// The previous leader.
-    pub from: Option<BrokerLife>,
+    pub from: Option<BrokerIncarnation>,
     /// The new leader.
-    pub to: BrokerLife,
+    pub to: BrokerIncarnation,
     /// The cause: `declared`, `process gone`, `session expired`, `unreachable`, `resigned`,
     /// `drained`, `moved`, `forced`, `taint cleared` (not an election), or a newer version's value.
     pub trigger: String,
@@ -234,7 +234,7 @@ pub struct Recover {
 
 /// Health issues that need an operator, as known to the responding broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attention {
+pub struct HealthReport {
     /// The broker.
     pub broker: BrokerId,
     /// The broker's disk has failed. Its replicas do not count until the disk is replaced.
@@ -242,17 +242,17 @@ pub struct Attention {
     /// The disk is nearly full, so publishes are rejected; those to vital queues last.
     pub disk_full: bool,
     /// Replicas that have stopped on this broker, with reasons.
-    pub stopped: Vec<StoppedCopy>,
+    pub stopped: Vec<StoppedReplica>,
     /// The total number of stopped replicas.
     pub stopped_count: u64,
     /// Queues without a live leader.
-    pub without_leader: Troubled,
+    pub without_leader: AffectedQueues,
     /// Queues that had an unclean leader election.
-    pub tainted: Troubled,
+    pub tainted: AffectedQueues,
     /// Queues with fewer live in-sync replicas than a confirm needs.
-    pub below_min_isr: Troubled,
+    pub below_min_isr: AffectedQueues,
     /// Queues with fewer in-sync replicas than requested.
-    pub under_replicated: Troubled,
+    pub under_replicated: AffectedQueues,
     /// Disk space is low: producers are throttled and publishes to bulk queues are rejected.
     pub disk_low: bool,
     /// The number of corrupt locations found since the broker started.
@@ -270,20 +270,20 @@ pub struct Attention {
     pub certificate_ends: Option<u64>,
 }
 
-impl Attention {
+impl HealthReport {
     /// A report with no issues.
     #[must_use]
-    pub fn healthy(broker: BrokerId) -> Attention {
-        Attention {
+    pub fn healthy(broker: BrokerId) -> HealthReport {
+        HealthReport {
             broker,
             store_failed: false,
             disk_full: false,
             stopped: Vec::new(),
             stopped_count: 0,
-            without_leader: Troubled::default(),
-            tainted: Troubled::default(),
-            below_min_isr: Troubled::default(),
-            under_replicated: Troubled::default(),
+            without_leader: AffectedQueues::default(),
+            tainted: AffectedQueues::default(),
+            below_min_isr: AffectedQueues::default(),
+            under_replicated: AffectedQueues::default(),
             disk_low: false,
             damage: 0,
             disk_stalled: false,
@@ -297,14 +297,14 @@ impl Attention {
     /// Deprecated alias of [`Self::healthy`].
     #[deprecated(note = "use `healthy`")]
     #[must_use]
-    pub fn calm(broker: BrokerId) -> Attention {
+    pub fn calm(broker: BrokerId) -> HealthReport {
         Self::healthy(broker)
     }
 }
 
 /// A replica that no longer takes part in replication.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoppedCopy {
+pub struct StoppedReplica {
     /// The queue's virtual host.
     pub virtual_host: VirtualHost,
     /// The queue.
@@ -315,7 +315,7 @@ pub struct StoppedCopy {
 
 /// The queues affected by one kind of issue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Troubled {
+pub struct AffectedQueues {
     /// The total number of queues.
     pub count: u64,
     /// The first few queues.
@@ -342,7 +342,7 @@ wire_struct!(CommittedNote { end, enqueued, settled, at_ms; term });
 wire_struct!(TaintNote { epoch, by, at_ms, end, lost, more; cleared });
 wire_struct!(TaintCleared { at_ms, by });
 wire_struct!(ReplicaStatus { broker, copy });
-wire_struct!(CopyStatus {
+wire_struct!(ReplicaDetail {
     member,
     role,
     why,
@@ -360,10 +360,10 @@ wire_struct!(CopyStatus {
     epoch_start,
     enqueued_below,
 });
-wire_struct!(CopyHealth { member, in_sync, gone, durable });
+wire_struct!(FollowerHealth { member, in_sync, gone, durable });
 wire_struct!(ElectionReport { virtual_host, queue, epoch, at_ms, from, to, trigger, why, took_ms });
 wire_struct!(Recover { queue, version, last_epoch, log_end, given_up, lost, more });
-wire_struct!(Attention {
+wire_struct!(HealthReport {
     broker,
     store_failed,
     disk_full,
@@ -381,7 +381,7 @@ wire_struct!(Attention {
     certificate_refused,
     certificate_ends,
 });
-wire_struct!(StoppedCopy { virtual_host, queue, why });
-wire_struct!(Troubled { count, first });
+wire_struct!(StoppedReplica { virtual_host, queue, why });
+wire_struct!(AffectedQueues { count, first });
 
-wire_enum!(CopyRole "replica role" { Waits = 1, Follows = 2, Stands = 3, Leads = 4, Serves = 5, Fetches = 6, Stopped = 7 });
+wire_enum!(ReplicaRole "replica role" { Waits = 1, Follows = 2, Stands = 3, Leads = 4, Serves = 5, Fetches = 6, Stopped = 7 });

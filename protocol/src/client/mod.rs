@@ -58,9 +58,9 @@ pub use consuming::{
     MOVE_MESSAGES_MAX, Release,
 };
 pub use diagnostics::{
-    Attention, CommittedNote, CopyHealth, CopyRole, CopyStatus, ElectionReport, LiveBroker,
-    QueueCondition, Recover, ReplicaStatus, Resigned, StoppedCopy, TaintCleared, TaintNote,
-    Troubled,
+    AffectedQueues, CommittedNote, ElectionReport, FollowerHealth, HealthReport, LiveBroker,
+    QueueCondition, Recover, ReplicaDetail, ReplicaRole, ReplicaStatus, Resigned, StoppedReplica,
+    TaintCleared, TaintNote,
 };
 pub use dry_run::{Backlog, DryRun};
 pub use exchanges::{
@@ -80,7 +80,7 @@ pub use move_progress::MoveProgress;
 pub use parameters::{Component, Parameter};
 pub use partitions::PartitionsRequest;
 pub use policies::{Policy, PolicyOptions};
-pub use quotas::{Number, NumberOf};
+pub use quotas::{QuotaKind, QuotaUsage};
 pub use recovery::{
     IDENTITY_BYTES, IdentityPage, RecoveryRequest, RecoveryResponse, ReplicaEvidence, key_identity,
     origin_identity,
@@ -91,7 +91,7 @@ pub use relay::{
 };
 pub use request::{Claim, Drain, Request};
 pub use response::{
-    AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, DeadLetters, Moved, Overflow,
+    AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, DeadLetters, MoveKind, Overflow,
     PlannedMove, QueueClass, QueueCounts, QueueLimits, QueueOptions, QueueSummary, Response,
     RetryDelays, Stuck, StuckQueues,
 };
@@ -105,25 +105,6 @@ pub use sessions::{
 };
 pub use topology::{ExchangeDetails, Scanned, TopologyQuery};
 pub use wire::{CLAIM_MESSAGES_MAX, SETTLE_RANGES_MAX};
-
-/// The standard name for [`Attention`]. Both names refer to the same type.
-pub use diagnostics::Attention as HealthReport;
-/// The standard name for [`CopyHealth`]. Both names refer to the same type.
-pub use diagnostics::CopyHealth as FollowerHealth;
-/// The standard name for [`CopyRole`]. Both names refer to the same type.
-pub use diagnostics::CopyRole as ReplicaRole;
-/// The standard name for [`CopyStatus`]. Both names refer to the same type.
-pub use diagnostics::CopyStatus as ReplicaDetail;
-/// The standard name for [`StoppedCopy`]. Both names refer to the same type.
-pub use diagnostics::StoppedCopy as StoppedReplica;
-/// The standard name for [`Troubled`]. Both names refer to the same type.
-pub use diagnostics::Troubled as AffectedQueues;
-/// The standard name for [`Number`]. Both names refer to the same type.
-pub use quotas::Number as QuotaUsage;
-/// The standard name for [`NumberOf`]. Both names refer to the same type.
-pub use quotas::NumberOf as QuotaKind;
-/// The standard name for [`Moved`]. Both names refer to the same type.
-pub use response::Moved as MoveKind;
 
 /// The client protocol versions that this build supports.
 pub const VERSIONS: std::ops::RangeInclusive<u16> = 1..=1;

@@ -7,9 +7,9 @@ use crate::wire::{Reader, Wire, put_uint, wire_struct};
 
 /// The usage and limit of one quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Number {
+pub struct QuotaUsage {
     /// The quota.
-    pub of: NumberOf,
+    pub of: QuotaKind,
     /// The current count, as seen by the responding broker.
     pub used: u64,
     /// The limit configured on that broker.
@@ -18,7 +18,7 @@ pub struct Number {
 
 /// The kind of object that a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum NumberOf {
+pub enum QuotaKind {
     /// Queues of all virtual hosts.
     Queues,
     /// Deleted queues that the disk of a broker may still hold.
@@ -33,17 +33,17 @@ pub enum NumberOf {
     Other(u64),
 }
 
-impl NumberOf {
+impl QuotaKind {
     /// A human-readable name.
     #[must_use]
     pub fn what(self) -> &'static str {
         match self {
-            NumberOf::Queues => "queues",
-            NumberOf::DeletedQueues => "deleted queues",
-            NumberOf::Exchanges => "exchanges",
-            NumberOf::Bindings => "bindings",
-            NumberOf::BindingsOfQueue => "bindings of one queue",
-            NumberOf::Other(_) => "objects unknown to this version",
+            QuotaKind::Queues => "queues",
+            QuotaKind::DeletedQueues => "deleted queues",
+            QuotaKind::Exchanges => "exchanges",
+            QuotaKind::Bindings => "bindings",
+            QuotaKind::BindingsOfQueue => "bindings of one queue",
+            QuotaKind::Other(_) => "objects unknown to this version",
         }
     }
 
@@ -51,41 +51,41 @@ impl NumberOf {
     #[must_use]
     pub fn setting(self) -> &'static str {
         match self {
-            NumberOf::Queues => "queues-max",
-            NumberOf::DeletedQueues => "deleted-queues-max",
-            NumberOf::Exchanges => "exchanges-max",
-            NumberOf::Bindings => "bindings-max",
-            NumberOf::BindingsOfQueue => "bindings-per-queue-max",
-            NumberOf::Other(_) => "a setting of a later version",
+            QuotaKind::Queues => "queues-max",
+            QuotaKind::DeletedQueues => "deleted-queues-max",
+            QuotaKind::Exchanges => "exchanges-max",
+            QuotaKind::Bindings => "bindings-max",
+            QuotaKind::BindingsOfQueue => "bindings-per-queue-max",
+            QuotaKind::Other(_) => "a setting of a later version",
         }
     }
 }
 
-wire_struct!(Number { of, used, most });
+wire_struct!(QuotaUsage { of, used, most });
 
-impl Wire for NumberOf {
+impl Wire for QuotaKind {
     fn put(&self, out: &mut BytesMut) {
         put_uint(
             out,
             match self {
-                NumberOf::Queues => 1,
-                NumberOf::DeletedQueues => 2,
-                NumberOf::Exchanges => 3,
-                NumberOf::Bindings => 4,
-                NumberOf::BindingsOfQueue => 5,
-                NumberOf::Other(number) => *number,
+                QuotaKind::Queues => 1,
+                QuotaKind::DeletedQueues => 2,
+                QuotaKind::Exchanges => 3,
+                QuotaKind::Bindings => 4,
+                QuotaKind::BindingsOfQueue => 5,
+                QuotaKind::Other(number) => *number,
             },
         );
     }
 
     fn take(reader: &mut Reader) -> Result<Self, FrameError> {
         Ok(match u64::take(reader)? {
-            1 => NumberOf::Queues,
-            2 => NumberOf::DeletedQueues,
-            3 => NumberOf::Exchanges,
-            4 => NumberOf::Bindings,
-            5 => NumberOf::BindingsOfQueue,
-            number => NumberOf::Other(number),
+            1 => QuotaKind::Queues,
+            2 => QuotaKind::DeletedQueues,
+            3 => QuotaKind::Exchanges,
+            4 => QuotaKind::Bindings,
+            5 => QuotaKind::BindingsOfQueue,
+            number => QuotaKind::Other(number),
         })
     }
 }

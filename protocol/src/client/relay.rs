@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{Binding, Claim, ConsumerHistory, ExchangeKind};
-use crate::ids::{BrokerId, BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
+use crate::ids::{BrokerId, BrokerIncarnation, ConsumerHandle, Epoch, OffsetRange, QueueId};
 use crate::names::CursorName;
 use crate::publishing_ids::{Fence, PublisherName};
 use crate::stream::ReadTerms;
@@ -91,7 +91,7 @@ pub enum RelayRequest {
     /// Asks what the receiving broker knows of the sender. Answered with `PeerReport`.
     CheckPeer {
         /// The sender.
-        from: BrokerLife,
+        from: BrokerIncarnation,
         /// The sender's role.
         role: BrokerRole,
     },
@@ -131,7 +131,7 @@ pub enum RelayRequest {
         /// The queue.
         queue: QueueId,
         /// The new leader.
-        leader: BrokerLife,
+        leader: BrokerIncarnation,
         /// Its epoch.
         epoch: Epoch,
     },

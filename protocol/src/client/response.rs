@@ -2,9 +2,9 @@
 
 use super::stats::StatsResponse;
 use super::{
-    AccountResponse, AmqpDeclaration, Attention, Binding, Browsed, Destination, Drain,
-    ElectionReport, ExchangeKind, ExchangeSummary, Lifetime, Number, Policy, QueueBinding,
-    QueueCondition, RelayCounts, ReplicaStatus, Troubled, UserSummary,
+    AccountResponse, AffectedQueues, AmqpDeclaration, Binding, Browsed, Destination, Drain,
+    ElectionReport, ExchangeKind, ExchangeSummary, HealthReport, Lifetime, Policy, QueueBinding,
+    QueueCondition, QuotaUsage, RelayCounts, ReplicaStatus, UserSummary,
 };
 use crate::error::BrokerAddress;
 use crate::ids::{BrokerId, ClusterId, Epoch, Offset, OffsetRange, QueueId};
@@ -67,7 +67,7 @@ pub enum Response {
     /// The coordinator has stored the unclean leader election. Carries the resulting queue state.
     Recovered(Box<QueueSummary>),
     /// Health issues that need an operator.
-    Attention(Box<Attention>),
+    Attention(Box<HealthReport>),
     /// Users, sorted by name.
     Users(Vec<UserSummary>),
     /// Password verifiers, sorted by user name.
@@ -75,7 +75,7 @@ pub enum Response {
     /// A page of browsed messages.
     Browsed(Browsed),
     /// Quota usage and limits.
-    Counted(Vec<Number>),
+    Counted(Vec<QuotaUsage>),
     /// The progress of replica moves.
     MoveProgress(super::MoveProgress),
     /// The brokers' loads and the controller's moves.
@@ -85,7 +85,7 @@ pub enum Response {
     /// One broker's load.
     Load(super::LoadReport),
     /// The broker's replicas that overrun their share of its memory for indexes.
-    IndexOverruns(super::Troubled),
+    IndexOverruns(super::AffectedQueues),
     /// The blocked transfer targets of the queues that the broker leads.
     BlockedTransfers(Vec<super::stats::BlockedTransfer>),
     /// The live brokers' racks and degradations.
@@ -186,7 +186,7 @@ pub struct PlannedMove {
     /// The queue's name.
     pub queue: QueueName,
     /// Whether a replica or the leadership moves.
-    pub what: Moved,
+    pub what: MoveKind,
     /// The source broker, or `None` if a missing replica is being created.
     pub from: Option<BrokerId>,
     /// The destination broker.
@@ -206,19 +206,19 @@ pub struct Stuck {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StuckQueues {
     /// Whether a replica or the leadership is stuck.
-    pub what: Moved,
+    pub what: MoveKind,
     /// True if a requested replica was never created; false if it is on a broker that must give it
     /// up.
     pub missing: bool,
     /// The replica count that each of these queues was declared with.
     pub copies: u8,
     /// The number of queues and the first few names.
-    pub queues: Troubled,
+    pub queues: AffectedQueues,
 }
 
 /// The kind of a rebalancing move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Moved {
+pub enum MoveKind {
     /// The leadership.
     Leadership,
     /// A replica.

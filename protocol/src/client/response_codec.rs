@@ -16,8 +16,8 @@ use super::stats::{put_stats_response, take_stats_response};
 use super::topology::{SCAN_BINDINGS, SCAN_EXCHANGES};
 use super::wire::unknown;
 use super::{
-    AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, MoveProgress, Moved, PlannedMove,
-    QueueCounts, QueueSummary, Response, Stuck, StuckQueues,
+    AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, MoveKind, MoveProgress,
+    PlannedMove, QueueCounts, QueueSummary, Response, Stuck, StuckQueues,
 };
 use crate::frame::FrameError;
 use crate::wire::{Items, Reader, Wire, put_struct_variant, put_variant, wire_enum, wire_struct};
@@ -277,4 +277,4 @@ impl Wire for Response {
     }
 }
 
-wire_enum!(Moved "kind of move" { Leadership = 1, Copy = 2 });
+wire_enum!(MoveKind "kind of move" { Leadership = 1, Copy = 2 });

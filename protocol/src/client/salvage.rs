@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::CopyStatus;
+use super::ReplicaDetail;
 use crate::ids::{BrokerId, Epoch, Offset, OffsetRange, QueueId};
 use crate::names::QueueName;
 use crate::wire::{wire_enum, wire_struct};
@@ -12,7 +12,7 @@ use crate::wire::{wire_enum, wire_struct};
 pub(super) const SALVAGE: u8 = 67;
 pub(super) const READ_REMNANT: u8 = 68;
 
-/// How [`CopyStatus::why`] begins for a replica whose log is corrupt.
+/// How [`ReplicaDetail::why`] begins for a replica whose log is corrupt.
 pub const DAMAGED_LOG: &str = "its log on this broker is damaged";
 
 /// The exchange of the empty messages that hold the offsets of a stream's lost ones. Their routing
@@ -22,7 +22,7 @@ pub const PLACEHOLDER_EXCHANGE: &str = "amq.bellwether.lost";
 /// The routing key of a placeholder for an offset that never had a message, which `migrate` copies.
 pub const GAP_ROUTING_KEY: &str = "gap";
 
-impl CopyStatus {
+impl ReplicaDetail {
     /// Whether the replica's log is corrupt, so that a salvage can start on its broker.
     #[must_use]
     pub fn is_damaged(&self) -> bool {

@@ -14,7 +14,7 @@ pub use write_buffer::WriteBuffer;
 
 use crate::deduplication::Sender;
 use crate::error::ErrorBody;
-use crate::ids::{BrokerLife, ClusterId, Epoch, Member, Offset, QueueId, Seq, StoreId};
+use crate::ids::{BrokerIncarnation, ClusterId, Epoch, Member, Offset, QueueId, Seq, StoreId};
 use crate::message::MessageBlock;
 use crate::names::{ExchangeName, ProducerName, RoutingKey};
 use crate::publishing_ids::PublishingIds;
@@ -46,7 +46,7 @@ pub struct PeerHello {
     /// The sender's cluster. A peer from another cluster is rejected.
     pub cluster: ClusterId,
     /// The sender and its incarnation.
-    pub life: BrokerLife,
+    pub life: BrokerIncarnation,
     /// Its data directory.
     pub store: StoreId,
     /// What the connection is for.

@@ -8,12 +8,12 @@ use super::{
 };
 use crate::error::ErrorBody;
 use crate::frame::{Frame, FrameError, Limits, Problem, decode_frame, encode_frame};
-use crate::ids::{BrokerLife, Member};
+use crate::ids::{BrokerIncarnation, Member};
 use crate::wire::{
     Items, Reader, Wire, put_nil, put_struct_variant, put_variant, wire_enum, wire_struct,
 };
 
-wire_struct!(BrokerLife { broker, incarnation });
+wire_struct!(BrokerIncarnation { broker, incarnation });
 wire_struct!(Member { broker, store });
 wire_struct!(PeerHello {
     version_min,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_log::{Batch, Record};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Offset, OffsetRange};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Offset, OffsetRange};
 use bellwether_queue::{Effect, Queue};
 
 use crate::client_protocol::{MessageId, messages_of};
@@ -29,7 +29,7 @@ pub struct Violation {
 /// The reference state of a history, and its first violation.
 #[derive(Default)]
 pub struct InvariantChecker {
-    leaders: BTreeMap<Epoch, BrokerLife>,
+    leaders: BTreeMap<Epoch, BrokerIncarnation>,
     /// Every batch that any replica considered committed, by base offset.
     committed: BTreeMap<Offset, Batch>,
     /// Committed batches lost in an unclean election. A later unclean election may restore them.
@@ -147,7 +147,7 @@ impl InvariantChecker {
         self.leaders.get(&epoch).is_some_and(|leader| leader.broker != broker)
     }
 
-    pub fn leads(&mut self, incarnation: BrokerLife, epoch: Epoch) {
+    pub fn leads(&mut self, incarnation: BrokerIncarnation, epoch: Epoch) {
         self.schedules.leads(incarnation.broker, epoch);
         let first = *self.leaders.entry(epoch).or_insert(incarnation);
         if first != incarnation {
@@ -157,7 +157,7 @@ impl InvariantChecker {
 
     /// Checks that a leader has applied everything committed before its epoch. Later epochs do not
     /// count: a leader that was paused and deposed cannot know them, and cannot confirm either.
-    pub fn serves(&mut self, incarnation: BrokerLife, epoch: Epoch, applied: Offset) {
+    pub fn serves(&mut self, incarnation: BrokerIncarnation, epoch: Epoch, applied: Offset) {
         let before = |batch: &&Batch| batch.epoch() < epoch;
         let end = self.committed.values().rev().find(before).map_or(Offset(0), Batch::end);
         if applied < end {
@@ -167,7 +167,7 @@ impl InvariantChecker {
         }
     }
 
-    pub fn applied(&mut self, by: BrokerLife, batch: &Batch) {
+    pub fn applied(&mut self, by: BrokerIncarnation, batch: &Batch) {
         let base = batch.base();
         let brought = self.brought.get(&base) == Some(batch);
         let superseded =
@@ -305,7 +305,7 @@ impl InvariantChecker {
         self.stream.forget_log(epoch);
         let before = self.confirmed.len();
         for batch in &kept {
-            let nobody = BrokerLife {
+            let nobody = BrokerIncarnation {
                 broker: bellwether_protocol::ids::BrokerId(0),
                 incarnation: bellwether_protocol::ids::Incarnation(0),
             };
@@ -405,7 +405,7 @@ impl InvariantChecker {
 
     pub fn delivers(
         &mut self,
-        by: BrokerLife,
+        by: BrokerIncarnation,
         epoch: Epoch,
         within: u64,
         run: OffsetRange,
@@ -479,7 +479,13 @@ impl InvariantChecker {
 
     /// Checks that first deliveries are in offset order. A scheduled message may follow a later one
     /// only if the log made that one deliverable first.
-    fn check_first_delivery(&mut self, by: BrokerLife, epoch: Epoch, within: u64, offset: Offset) {
+    fn check_first_delivery(
+        &mut self,
+        by: BrokerIncarnation,
+        epoch: Epoch,
+        within: u64,
+        offset: Offset,
+    ) {
         let before = self.last_first.get(&within).copied();
         let Some((_, last)) = before.filter(|(e, last)| *e == epoch && *last >= offset) else {
             self.last_first.insert(within, (epoch, offset));
@@ -497,12 +503,12 @@ impl InvariantChecker {
         }
     }
 
-    pub fn overtakes(&mut self, by: BrokerLife, delivered: Offset, requeued: Offset) {
+    pub fn overtakes(&mut self, by: BrokerIncarnation, delivered: Offset, requeued: Offset) {
         self.violated("G5", format!("b{by} delivers {delivered} ahead of the requeued {requeued}"));
     }
 
     /// Checks that each claimed message was delivered and is not settled.
-    pub fn claimed(&mut self, by: BrokerLife, held: &[OffsetRange]) {
+    pub fn claimed(&mut self, by: BrokerIncarnation, held: &[OffsetRange]) {
         for offset in held.iter().flat_map(|run| run.first.0..run.end.0).map(Offset) {
             self.claims += 1;
             self.check_turn(offset);
@@ -543,7 +549,7 @@ impl InvariantChecker {
         }
     }
 
-    pub fn destroys(&mut self, by: BrokerLife, gone: &Destruction) {
+    pub fn destroys(&mut self, by: BrokerIncarnation, gone: &Destruction) {
         self.has_set_aside |= !gone.saved.is_empty();
         let is_lost = |batch: &Batch| self.discarded.contains_key(&(batch.base(), batch.epoch()));
         if let Some((offset, id)) = gone.first_unsaved(is_lost) {
@@ -553,11 +559,11 @@ impl InvariantChecker {
     }
 
     /// A process restarted without data that its journal had reported durable.
-    pub fn lost_durable_data(&mut self, by: BrokerLife, what: &str) {
+    pub fn lost_durable_data(&mut self, by: BrokerIncarnation, what: &str) {
         self.violated("G1", format!("b{by} lost durable data from an intact disk: {what}"));
     }
 
-    pub fn stopped(&mut self, by: BrokerLife, why: &str) {
+    pub fn stopped(&mut self, by: BrokerIncarnation, why: &str) {
         self.violated("G10", format!("b{by} stopped its replica: {why}"));
     }
 
@@ -591,7 +597,7 @@ impl InvariantChecker {
     }
 
     /// Checks the serving leader's state and counters against the reference queue.
-    pub fn counts_agree(&mut self, incarnation: BrokerLife, queue: &Queue, mode: Mode) {
+    pub fn counts_agree(&mut self, incarnation: BrokerIncarnation, queue: &Queue, mode: Mode) {
         let current = queue.applied() == self.end();
         if current && queue.checkpoint() != self.reference.checkpoint() {
             let what = format!("the state of b{incarnation} differs from the reference queue");

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::embedded::SessionHandle;
 use bellwether_coordinator::records::{QueueState, UnknownFields};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Member};
 
 use crate::embedded::Embedded;
 use crate::random::Random;
@@ -18,9 +18,9 @@ use crate::random::Random;
 pub struct Ensemble {
     /// All past states, indexed by version.
     states: Vec<QueueState>,
-    live: BTreeSet<BrokerLife>,
+    live: BTreeSet<BrokerIncarnation>,
     /// The open sessions, each with the time of its disconnect if it is disconnected.
-    sessions: BTreeMap<BrokerLife, Option<u64>>,
+    sessions: BTreeMap<BrokerIncarnation, Option<u64>>,
     /// The embedded coordinator, if this history uses it. The other fields mirror it and must agree
     /// with it.
     embedded: Option<Embedded>,
@@ -29,7 +29,7 @@ pub struct Ensemble {
 /// A compare-and-set.
 #[derive(Clone, Debug)]
 pub struct Cas {
-    pub by: BrokerLife,
+    pub by: BrokerIncarnation,
     pub version: Version,
     pub state: QueueState,
     /// The connection that it was sent on.
@@ -94,15 +94,15 @@ impl Ensemble {
     }
 
     /// The incarnations that were notified of a change. `None` means all of them.
-    pub fn take_notified(&mut self) -> Option<Vec<BrokerLife>> {
+    pub fn take_notified(&mut self) -> Option<Vec<BrokerIncarnation>> {
         self.embedded.as_mut().map(Embedded::take_notified)
     }
 
     /// Reads the state after a sync. Also returns the leader if its live path is absent.
     pub fn read(
         &mut self,
-        reader: BrokerLife,
-    ) -> Option<(QueueState, Version, Option<BrokerLife>)> {
+        reader: BrokerIncarnation,
+    ) -> Option<(QueueState, Version, Option<BrokerIncarnation>)> {
         let Some(embedded) = &mut self.embedded else {
             let (state, version) = (self.state().clone(), self.version());
             let gone = state.leader.filter(|leader| !self.is_live(*leader));
@@ -117,7 +117,11 @@ impl Ensemble {
     }
 
     /// Reads the state from a server that may be `back` versions behind.
-    pub fn read_late(&mut self, reader: BrokerLife, back: u64) -> Option<(QueueState, Version)> {
+    pub fn read_late(
+        &mut self,
+        reader: BrokerIncarnation,
+        back: u64,
+    ) -> Option<(QueueState, Version)> {
         match &mut self.embedded {
             Some(embedded) => embedded.read(reader, false),
             None => Some(self.older(back)),
@@ -126,7 +130,7 @@ impl Ensemble {
 
     /// The current connection of an incarnation's session.
     #[must_use]
-    pub fn connection_of(&self, incarnation: BrokerLife) -> Option<SessionHandle> {
+    pub fn connection_of(&self, incarnation: BrokerIncarnation) -> Option<SessionHandle> {
         self.embedded.as_ref()?.connection_of(incarnation)
     }
 
@@ -148,12 +152,12 @@ impl Ensemble {
     }
 
     #[must_use]
-    pub fn is_live(&self, incarnation: BrokerLife) -> bool {
+    pub fn is_live(&self, incarnation: BrokerIncarnation) -> bool {
         self.live.contains(&incarnation)
     }
 
     /// Opens a session and creates its live path.
-    pub fn register(&mut self, incarnation: BrokerLife) {
+    pub fn register(&mut self, incarnation: BrokerIncarnation) {
         self.live.insert(incarnation);
         self.sessions.insert(incarnation, None);
         if let Some(embedded) = &mut self.embedded {
@@ -162,11 +166,11 @@ impl Ensemble {
     }
 
     #[must_use]
-    pub fn has_session(&self, incarnation: BrokerLife) -> bool {
+    pub fn has_session(&self, incarnation: BrokerIncarnation) -> bool {
         self.sessions.contains_key(&incarnation)
     }
 
-    pub fn disconnected(&mut self, incarnation: BrokerLife, now_us: u64) {
+    pub fn disconnected(&mut self, incarnation: BrokerIncarnation, now_us: u64) {
         if let Some(since) = self.sessions.get_mut(&incarnation) {
             since.get_or_insert(now_us);
         }
@@ -175,7 +179,7 @@ impl Ensemble {
         }
     }
 
-    pub fn connected(&mut self, incarnation: BrokerLife) {
+    pub fn connected(&mut self, incarnation: BrokerIncarnation) {
         if let Some(since) = self.sessions.get_mut(&incarnation) {
             *since = None;
         }
@@ -186,7 +190,7 @@ impl Ensemble {
 
     /// Sessions that have been disconnected for longer than the timeout.
     #[must_use]
-    pub fn overdue(&self, now_us: u64, timeout_us: u64) -> Vec<BrokerLife> {
+    pub fn overdue(&self, now_us: u64, timeout_us: u64) -> Vec<BrokerIncarnation> {
         if let Some(embedded) = &self.embedded {
             return embedded.overdue();
         }
@@ -198,7 +202,7 @@ impl Ensemble {
     }
 
     /// Ends a session and removes its live path.
-    pub fn end_session(&mut self, incarnation: BrokerLife) {
+    pub fn end_session(&mut self, incarnation: BrokerIncarnation) {
         self.sessions.remove(&incarnation);
         self.live.remove(&incarnation);
         if let Some(embedded) = &mut self.embedded {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_protocol::peer::{PeerDelay, PeerFrame};
 use bellwether_replication::{Circumstances, Judge, Observer, SlownessLimits, StallWatch};
 
@@ -74,7 +74,7 @@ impl World {
             self.probe_from(node);
         }
         let slow = self.nodes.iter().filter(|node| node.degradation.is_announced);
-        let slow: Vec<BrokerLife> = slow.filter_map(|node| node.incarnation).collect();
+        let slow: Vec<BrokerIncarnation> = slow.filter_map(|node| node.incarnation).collect();
         for node in self.nodes.iter_mut().filter(|node| node.connected && !node.paused) {
             // Brokers learn of a verdict at different times.
             if let Some(process) = node.process.as_mut().filter(|_| self.random.chance(60)) {
@@ -115,7 +115,7 @@ impl World {
 
     /// Stalls the connection that is about to carry a large frame, if one of its ends has a black
     /// hole. The dialer closes it after a silence.
-    pub(crate) fn send_large_frame(&mut self, from: usize, to: BrokerLife, side: Side) {
+    pub(crate) fn send_large_frame(&mut self, from: usize, to: BrokerIncarnation, side: Side) {
         let ends = [from, to.broker.0 as usize - 1];
         let ends_us = ends.map(|node| self.end_of(node, Cause::BlackHole));
         let Some(until_us) = ends_us.into_iter().flatten().max() else { return };
@@ -146,7 +146,7 @@ impl World {
         }
     }
 
-    pub(crate) fn is_announced_slow(&self, broker: BrokerLife) -> bool {
+    pub(crate) fn is_announced_slow(&self, broker: BrokerIncarnation) -> bool {
         self.node_of(broker).is_some_and(|node| self.nodes[node].degradation.is_announced)
     }
 
@@ -154,7 +154,7 @@ impl World {
     pub(crate) fn handle_probe(
         &mut self,
         node: usize,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         frame: &PeerFrame,
     ) -> bool {
         let now = self.now_of(node);
@@ -204,9 +204,10 @@ impl World {
         it.degradation.silent_rounds = 0;
         let (now, token) = (self.now_of(node), self.schedule.now_us());
         let me = BrokerId(node as u32 + 1);
-        let peers: Vec<BrokerLife> = (self.nodes.iter().filter_map(|other| other.incarnation))
-            .filter(|peer| peer.broker != me && self.ensemble.has_session(*peer))
-            .collect();
+        let peers: Vec<BrokerIncarnation> =
+            (self.nodes.iter().filter_map(|other| other.incarnation))
+                .filter(|peer| peer.broker != me && self.ensemble.has_session(*peer))
+                .collect();
         let distant = self.distant_brokers(node);
         self.nodes[node].degradation.observer.set_distant_peers(&distant);
         for peer in &peers {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bellwether_coordinator::coordinator::{Path, Version, Write, WriteError};
 use bellwether_coordinator::embedded::{SessionHandle, SteppedCoordinator, WatchEvent};
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bytes::Bytes;
 
 use crate::world::SESSION_TIMEOUT_US;
@@ -18,9 +18,9 @@ use crate::world::SESSION_TIMEOUT_US;
 pub struct Embedded {
     coordinator: SteppedCoordinator,
     /// The latest connection of each incarnation's session, including ended sessions.
-    lines: BTreeMap<BrokerLife, SessionHandle>,
+    lines: BTreeMap<BrokerIncarnation, SessionHandle>,
     /// Whether each incarnation is connected and so sends heartbeats.
-    connected: BTreeMap<BrokerLife, bool>,
+    connected: BTreeMap<BrokerIncarnation, bool>,
     /// The simulator's own session, which never ends. It acts as controller and observer.
     own: SessionHandle,
     notified: Vec<WatchEvent>,
@@ -68,7 +68,7 @@ impl Embedded {
     ///
     /// # Panics
     /// If the path exists. Incarnations are never reused.
-    pub fn register(&mut self, incarnation: BrokerLife) {
+    pub fn register(&mut self, incarnation: BrokerIncarnation) {
         let line = self.coordinator.open(self.now);
         self.lines.insert(incarnation, line);
         self.connected.insert(incarnation, true);
@@ -81,7 +81,7 @@ impl Embedded {
     }
 
     /// Reattaches the session on a new connection and restores its watches.
-    pub fn connected(&mut self, incarnation: BrokerLife) {
+    pub fn connected(&mut self, incarnation: BrokerIncarnation) {
         let Some(line) = self.connection_of(incarnation) else { return };
         if let Some(next) = self.coordinator.attach(self.now, line) {
             self.lines.insert(incarnation, next);
@@ -90,7 +90,7 @@ impl Embedded {
         }
     }
 
-    pub fn disconnected(&mut self, incarnation: BrokerLife) {
+    pub fn disconnected(&mut self, incarnation: BrokerIncarnation) {
         self.connected.insert(incarnation, false);
     }
 
@@ -104,13 +104,13 @@ impl Embedded {
 
     /// The current or last connection of an incarnation's session.
     #[must_use]
-    pub fn connection_of(&self, incarnation: BrokerLife) -> Option<SessionHandle> {
+    pub fn connection_of(&self, incarnation: BrokerIncarnation) -> Option<SessionHandle> {
         self.lines.get(&incarnation).copied()
     }
 
     /// The incarnations whose sessions have timed out.
     #[must_use]
-    pub fn overdue(&self) -> Vec<BrokerLife> {
+    pub fn overdue(&self) -> Vec<BrokerIncarnation> {
         let due = |line: &SessionHandle| self.coordinator.is_expired(self.now, *line);
         self.lines
             .iter()
@@ -119,7 +119,7 @@ impl Embedded {
             .collect()
     }
 
-    pub fn end_session(&mut self, incarnation: BrokerLife) {
+    pub fn end_session(&mut self, incarnation: BrokerIncarnation) {
         if let Some(line) = self.connection_of(incarnation) {
             self.notified.extend(self.coordinator.end(line));
         }
@@ -147,7 +147,11 @@ impl Embedded {
     }
 
     /// Reads the state in this incarnation's session. The result may be stale unless `synced`.
-    pub fn read(&mut self, incarnation: BrokerLife, synced: bool) -> Option<(QueueState, Version)> {
+    pub fn read(
+        &mut self,
+        incarnation: BrokerIncarnation,
+        synced: bool,
+    ) -> Option<(QueueState, Version)> {
         let line = self.connection_of(incarnation)?;
         if synced {
             self.coordinator.sync(line).ok()?;
@@ -157,7 +161,11 @@ impl Embedded {
     }
 
     /// Whether `reader` sees the live path of `incarnation`.
-    pub fn sees(&mut self, reader: BrokerLife, incarnation: BrokerLife) -> Option<bool> {
+    pub fn sees(
+        &mut self,
+        reader: BrokerIncarnation,
+        incarnation: BrokerIncarnation,
+    ) -> Option<bool> {
         let line = self.connection_of(reader)?;
         self.coordinator.read(line, &live_path(incarnation)).ok().map(|found| found.is_some())
     }
@@ -174,7 +182,7 @@ impl Embedded {
     }
 
     /// The incarnations that were notified of a change since the last call.
-    pub fn take_notified(&mut self) -> Vec<BrokerLife> {
+    pub fn take_notified(&mut self) -> Vec<BrokerIncarnation> {
         let notified = std::mem::take(&mut self.notified);
         let is_notified = |line: &SessionHandle| notified.iter().any(|one| one.on(*line));
         self.lines
@@ -207,6 +215,6 @@ fn state_path() -> Path {
     path("/queues/state")
 }
 
-fn live_path(incarnation: BrokerLife) -> Path {
+fn live_path(incarnation: BrokerIncarnation) -> Path {
     Path(format!("/brokers/live/{incarnation}"))
 }

@@ -1,7 +1,7 @@
 //! Fault injection, and recovery from each fault.
 
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 
 use crate::counts::{Fault, Mishap};
 use crate::disk::{Disk, FreeSpace};
@@ -315,7 +315,7 @@ impl World {
         self.log_step(|| "the ensemble is back".to_owned());
         let now = self.schedule.now_us();
         self.ensemble.outage_ended(now);
-        let incarnations: Vec<(usize, BrokerLife)> = self
+        let incarnations: Vec<(usize, BrokerIncarnation)> = self
             .nodes
             .iter()
             .enumerate()

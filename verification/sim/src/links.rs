@@ -2,7 +2,7 @@
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_replication::CasOutcome;
 
@@ -143,7 +143,7 @@ impl World {
     pub(crate) fn send_frame(
         &mut self,
         node: usize,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         side: Side,
         frame: PeerFrame,
     ) {
@@ -253,7 +253,7 @@ impl World {
         }
     }
 
-    fn notify_watchers(&mut self, notified: Option<&[BrokerLife]>) {
+    fn notify_watchers(&mut self, notified: Option<&[BrokerIncarnation]>) {
         for node in 0..self.nodes.len() {
             let Some(incarnation) =
                 self.nodes[node].incarnation.filter(|_| self.nodes[node].connected)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellwether_log::Batch;
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset};
 use bellwether_queue::Queue;
 use bellwether_replication::Event;
 
@@ -27,7 +27,7 @@ impl Process {
         self.step(disk, Event::LocalDurable { end });
     }
 
-    pub(crate) fn give_snapshot(&mut self, to: BrokerLife, epoch: Epoch, fetch: u64) {
+    pub(crate) fn give_snapshot(&mut self, to: BrokerIncarnation, epoch: Epoch, fetch: u64) {
         let image = (self.replica.leader_epoch() == Some(epoch)).then(|| {
             let at = self.machine.applied();
             let checkpoint = self.checkpoint();

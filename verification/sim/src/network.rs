@@ -1,7 +1,7 @@
 //! Connections between brokers: ordered within a lane, and subject to delays, freezes and resets.
 //! Frames are never corrupted, and none arrives after its receiver has seen the connection close.
 
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::peer::PeerFrame;
 
 use crate::ports::Side;
@@ -12,8 +12,8 @@ const DATA_SLOW_US: u64 = 150_000;
 /// A connection between two broker incarnations.
 #[derive(Debug)]
 pub struct Connection {
-    pub dialer: (usize, BrokerLife),
-    pub acceptor: (usize, BrokerLife),
+    pub dialer: (usize, BrokerIncarnation),
+    pub acceptor: (usize, BrokerIncarnation),
     /// Whether each end considers the connection open.
     pub open: [bool; 2],
     /// The connection is broken, and further frames are lost.
@@ -29,7 +29,10 @@ pub struct Connection {
 
 impl Connection {
     #[must_use]
-    pub fn new(dialer: (usize, BrokerLife), acceptor: (usize, BrokerLife)) -> Connection {
+    pub fn new(
+        dialer: (usize, BrokerIncarnation),
+        acceptor: (usize, BrokerIncarnation),
+    ) -> Connection {
         Connection {
             dialer,
             acceptor,
@@ -43,7 +46,7 @@ impl Connection {
 
     /// The node and incarnation on `side`.
     #[must_use]
-    pub fn end(&self, side: Side) -> (usize, BrokerLife) {
+    pub fn end(&self, side: Side) -> (usize, BrokerIncarnation) {
         match side {
             Side::Dialed => self.dialer,
             Side::Accepted => self.acceptor,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation, Member, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Incarnation, Member, StoreId};
 use bellwether_replication::{Identity, Timing};
 
 use crate::coordinator::Cas;
@@ -31,7 +31,7 @@ pub struct Node {
     /// Identifies the current process. Events addressed to an earlier one are dropped.
     pub generation: u64,
     /// The last registered incarnation, even if it has ended.
-    pub incarnation: Option<BrokerLife>,
+    pub incarnation: Option<BrokerIncarnation>,
     /// Whether the broker is connected to the ensemble. `link` numbers those connections.
     pub connected: bool,
     pub link: u64,
@@ -48,7 +48,7 @@ pub struct Node {
     pub paused: bool,
     pub(crate) backlog: VecDeque<Input>,
     /// The last seen incarnation of each peer.
-    pub(crate) known: BTreeMap<usize, BrokerLife>,
+    pub(crate) known: BTreeMap<usize, BrokerIncarnation>,
     /// The clock's drift from simulated time, in parts per million.
     pub(crate) clock_ppm: i64,
 }
@@ -76,7 +76,7 @@ impl World {
         sums.fold(0, |all, sum| crc32c::crc32c_append(all, &sum))
     }
 
-    pub(crate) fn node_of(&self, incarnation: BrokerLife) -> Option<usize> {
+    pub(crate) fn node_of(&self, incarnation: BrokerIncarnation) -> Option<usize> {
         self.nodes
             .iter()
             .position(|node| node.process.is_some() && node.incarnation == Some(incarnation))
@@ -156,7 +156,8 @@ impl World {
         }
         self.next_incarnation += 1;
         let broker = BrokerId(node as u32 + 1);
-        let incarnation = BrokerLife { broker, incarnation: Incarnation(self.next_incarnation) };
+        let incarnation =
+            BrokerIncarnation { broker, incarnation: Incarnation(self.next_incarnation) };
         self.ensemble.advance_time(self.schedule.now_us());
         self.ensemble.register(incarnation);
         self.nodes[node].incarnation = Some(incarnation);

@@ -3,7 +3,7 @@
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_log::Batch;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Offset, OffsetRange, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Offset, OffsetRange, StoreId};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_replication::{CasOutcome, ForceRequest};
 
@@ -21,7 +21,7 @@ pub enum Side {
 /// An input to a process.
 #[derive(Clone, Debug)]
 pub enum Input {
-    Incarnation(Option<BrokerLife>),
+    Incarnation(Option<BrokerIncarnation>),
     Connected(bool),
     State {
         state: QueueState,
@@ -33,28 +33,28 @@ pub enum Input {
         state: QueueState,
         outcome: CasOutcome,
     },
-    Gone(BrokerLife),
-    Dead(BrokerLife),
-    Unreachable(BrokerLife),
+    Gone(BrokerIncarnation),
+    Dead(BrokerIncarnation),
+    Unreachable(BrokerIncarnation),
     Up {
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         side: Side,
         connection: u64,
     },
     Down {
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         side: Side,
         connection: u64,
     },
     Frame {
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         side: Side,
         connection: u64,
         frame: PeerFrame,
     },
     Synced,
     SnapshotAsked {
-        from: BrokerLife,
+        from: BrokerIncarnation,
         epoch: Epoch,
         fetch: u64,
     },
@@ -80,7 +80,7 @@ pub enum Input {
     Force {
         state: QueueState,
         version: Version,
-        gone: Option<BrokerLife>,
+        gone: Option<BrokerIncarnation>,
         order: ForceRequest,
     },
     /// A sync failed, so the store can no longer be trusted.
@@ -107,7 +107,7 @@ pub enum Output {
         state: QueueState,
     },
     Send {
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         side: Side,
         frame: PeerFrame,
     },
@@ -117,12 +117,12 @@ pub enum Output {
         frame: PeerFrame,
     },
     FetchSnapshot {
-        leader: BrokerLife,
+        leader: BrokerIncarnation,
         epoch: Epoch,
         fetch: u64,
     },
     GiveSnapshot {
-        to: BrokerLife,
+        to: BrokerIncarnation,
         epoch: Epoch,
         fetch: u64,
         image: Option<Box<Image>>,

@@ -8,7 +8,7 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::racks::Racks;
 use bellwether_coordinator::records::Committed;
 use bellwether_log::{Batch, Record};
-use bellwether_protocol::ids::{BrokerLife, Offset, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerIncarnation, Offset, QueueId, StoreId};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_queue::Queue;
 use bellwether_replication::{CasOutcome, Effect, Event, Identity, LogState, Replica, Timing};
@@ -23,7 +23,7 @@ pub const QUEUE: QueueId = QueueId(uuid::Uuid::from_u128(7));
 
 /// A plain broker process.
 pub struct Process {
-    pub incarnation: Option<BrokerLife>,
+    pub incarnation: Option<BrokerIncarnation>,
     pub replica: Replica,
     /// Whether this broker hosts a replica. Without one, it ignores all queue events except a state
     /// that assigns it one.
@@ -40,8 +40,8 @@ pub struct Process {
     pub log: Image,
     pub(crate) leader: Option<Leader>,
     /// For each inbound peer, the expiry of its lease grant, if any.
-    pub(crate) granted_until: BTreeMap<BrokerLife, Option<Instant>>,
-    pub(crate) asked: BTreeMap<(BrokerLife, u64), Instant>,
+    pub(crate) granted_until: BTreeMap<BrokerIncarnation, Option<Instant>>,
+    pub(crate) asked: BTreeMap<(BrokerIncarnation, u64), Instant>,
     next_ask: u64,
     ask_again_at: Instant,
     /// A snapshot is being installed. Nothing else may change the log meanwhile.
@@ -303,7 +303,7 @@ impl Process {
         }
     }
 
-    pub(crate) fn send(&mut self, peer: BrokerLife, side: Side, frame: PeerFrame) {
+    pub(crate) fn send(&mut self, peer: BrokerIncarnation, side: Side, frame: PeerFrame) {
         self.out.push(Output::Send { peer, side, frame });
     }
 
@@ -348,7 +348,7 @@ impl Process {
         self.poll_disk(disk);
         if self.now >= self.ask_again_at {
             self.ask_again_at = self.now + self.timing.lease_grant / 6;
-            let peers: Vec<BrokerLife> = self.granted_until.keys().copied().collect();
+            let peers: Vec<BrokerIncarnation> = self.granted_until.keys().copied().collect();
             for peer in peers {
                 let number = self.next_ask;
                 self.next_ask += 1;

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset};
 use bellwether_queue as queue;
 use bellwether_queue::Queue;
 use bellwether_replication as replication;
@@ -35,7 +35,7 @@ impl Running {
     }
 
     #[must_use]
-    pub fn incarnation(&self) -> Option<BrokerLife> {
+    pub fn incarnation(&self) -> Option<BrokerIncarnation> {
         match self {
             Running::Plain(process) => process.incarnation,
             Running::FullBroker(process) => process.incarnation(),
@@ -88,7 +88,7 @@ impl Running {
     }
 
     /// Sets the brokers whose records report a stalled or full disk.
-    pub(crate) fn unready(&mut self, unready: &[BrokerLife]) {
+    pub(crate) fn unready(&mut self, unready: &[BrokerIncarnation]) {
         match self {
             Running::Plain(process) => {
                 let brokers: Vec<_> =
@@ -100,7 +100,7 @@ impl Running {
     }
 
     /// Sets the brokers whose records call them slow.
-    pub(crate) fn set_slow_brokers(&mut self, slow: &[BrokerLife]) {
+    pub(crate) fn set_slow_brokers(&mut self, slow: &[BrokerIncarnation]) {
         match self {
             Running::Plain(process) => {
                 let brokers: Vec<_> = slow.iter().map(|incarnation| incarnation.broker).collect();

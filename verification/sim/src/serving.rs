@@ -7,7 +7,7 @@ use std::time::Instant;
 use bellwether_log::{Batch, Enqueue, MessageAttributes, ProducerSequence, Record, SettleKind};
 use bellwether_protocol::client::{RetryDelays, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange, Seq};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset, OffsetRange, Seq};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_queue::{Admission, Effect, LeaderOptions, LengthLimit};
 
@@ -25,7 +25,7 @@ pub(crate) struct Leader {
     serves: bool,
     deliver_from: Option<Instant>,
     /// The next offset to stream to each follower.
-    pub streams: BTreeMap<BrokerLife, Offset>,
+    pub streams: BTreeMap<BrokerIncarnation, Offset>,
     pub committed_changed: bool,
     /// Clients that wait for the log to be committed up to an offset.
     waiting: VecDeque<(Offset, ClientId, Waiter)>,

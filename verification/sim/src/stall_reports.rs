@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::peer::{PeerFrame, StallReport};
 use bellwether_replication::{DiskWaits, WatchedPeer};
 use bytes::Bytes;
@@ -18,7 +18,12 @@ const ROUND_US: u64 = 50_000;
 
 impl World {
     /// Runs one round of the stall watch of `node`, whose live peers are `peers`.
-    pub(crate) fn watch_stalls(&mut self, node: usize, peers: &[BrokerLife], threshold: Duration) {
+    pub(crate) fn watch_stalls(
+        &mut self,
+        node: usize,
+        peers: &[BrokerIncarnation],
+        threshold: Duration,
+    ) {
         if !self.watches_stalls {
             return;
         }
@@ -46,7 +51,12 @@ impl World {
     }
 
     /// A new connection shows that the peer makes progress, and carries a report at once.
-    pub(crate) fn watch_new_connection(&mut self, node: usize, peer: BrokerLife, side: Side) {
+    pub(crate) fn watch_new_connection(
+        &mut self,
+        node: usize,
+        peer: BrokerIncarnation,
+        side: Side,
+    ) {
         match side {
             Side::Dialed => self.watch_data(node, peer),
             Side::Accepted => self.send_stall_report(node, peer),
@@ -54,14 +64,14 @@ impl World {
     }
 
     /// Records that a frame has arrived on the connection that `node` dialed.
-    pub(crate) fn watch_data(&mut self, node: usize, peer: BrokerLife) {
+    pub(crate) fn watch_data(&mut self, node: usize, peer: BrokerIncarnation) {
         self.nodes[node].degradation.stalls.record_data(peer);
     }
 
     pub(crate) fn handle_stall_report(
         &mut self,
         node: usize,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         report: StallReport,
     ) {
         let now = self.now_of(node);
@@ -70,7 +80,7 @@ impl World {
         degradation.judge.record_stalls(now, peer.broker, report);
     }
 
-    fn send_stall_report(&mut self, node: usize, peer: BrokerLife) {
+    fn send_stall_report(&mut self, node: usize, peer: BrokerIncarnation) {
         if self.watches_stalls {
             let report = self.nodes[node].degradation.stalls.report(self.now_of(node), peer);
             let frame = PeerFrame::Stalls { report, padding: Bytes::new() };

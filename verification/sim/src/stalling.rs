@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerLife, Epoch, Member};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Member};
 use bellwether_replication::{Event, StallDetector, StallStatus};
 
 use crate::counts::{Fault, Mishap};
@@ -184,7 +184,7 @@ impl World {
         let has_disk_trouble =
             |node: &&Node| node.process.as_ref().is_some_and(Running::has_disk_trouble);
         let unready = self.nodes.iter().filter(has_disk_trouble);
-        let unready: Vec<BrokerLife> = unready.filter_map(|node| node.incarnation).collect();
+        let unready: Vec<BrokerIncarnation> = unready.filter_map(|node| node.incarnation).collect();
         for node in self.nodes.iter_mut().filter(|node| node.connected && !node.paused) {
             if let Some(process) = &mut node.process {
                 process.unready(&unready);

@@ -1,7 +1,7 @@
 //! The plain broker's peer protocol: log streaming, durability reports and lease grants.
 
 use bellwether_log::Batch;
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::peer::{AppendRun, NoPosition, PeerFrame};
 use bellwether_replication::{Admit, Event};
 use bytes::{Bytes, BytesMut};
@@ -18,7 +18,7 @@ impl Process {
     pub(crate) fn frame(
         &mut self,
         disk: &mut Disk,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         side: Side,
         frame: PeerFrame,
     ) {
@@ -95,14 +95,14 @@ impl Process {
         }
     }
 
-    fn handle_lease_grant(&mut self, peer: BrokerLife, number: u64) {
+    fn handle_lease_grant(&mut self, peer: BrokerIncarnation, number: u64) {
         let asked = self.asked.remove(&(peer, number));
         if let (Some(asked), Some(granted_until)) = (asked, self.granted_until.get_mut(&peer)) {
             *granted_until = (*granted_until).max(Some(asked + self.timing.lease_grant * 2 / 3));
         }
     }
 
-    fn streamed(&mut self, disk: &mut Disk, from: BrokerLife, run: AppendRun) {
+    fn streamed(&mut self, disk: &mut Disk, from: BrokerIncarnation, run: AppendRun) {
         let mut bytes = run.batches;
         while !bytes.is_empty() {
             let batch = Batch::decode(&mut bytes).expect("the network corrupts nothing");

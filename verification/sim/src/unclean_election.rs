@@ -3,7 +3,7 @@
 //! guarantees must still hold.
 
 use bellwether_coordinator::records::{QueueState, Trigger};
-use bellwether_protocol::ids::{BrokerLife, Epoch};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch};
 use bellwether_replication::ForceRequest;
 
 use crate::clients::Kind;
@@ -117,7 +117,7 @@ impl World {
         self.ensemble.state().isr.iter().any(|member| member.broker.0 as usize == node + 1)
     }
 
-    fn live_incarnation(&self, node: usize) -> Option<BrokerLife> {
+    fn live_incarnation(&self, node: usize) -> Option<BrokerIncarnation> {
         let incarnation = self.nodes[node].process.as_ref().and_then(Running::incarnation);
         incarnation.filter(|incarnation| self.ensemble.is_live(*incarnation))
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Member};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Member};
 use bellwether_protocol::names::ProducerName;
 
 use crate::checker::InvariantChecker;
@@ -315,7 +315,7 @@ impl World {
 
     /// The leader that the ensemble names, if that broker is serving.
     #[must_use]
-    pub fn serving(&self) -> Option<(BrokerLife, &Running)> {
+    pub fn serving(&self) -> Option<(BrokerIncarnation, &Running)> {
         let leader = self.ensemble.state().leader?;
         let node = self.nodes.iter().find(|node| node.incarnation == Some(leader))?;
         let process = node.process.as_ref()?;

@@ -6,7 +6,7 @@ use bellwether_bench::amqp;
 use bellwether_bench::churn::Servers;
 use bellwether_bench::system::{self, Launch, Queue};
 use bellwether_bench::workload::{Exchange, Workload};
-use bellwether_client::{Component, Parameter};
+use bellwether_client::admin::{Component, Parameter};
 use bellwether_integration_tests::amqp::Endpoint;
 use bellwether_integration_tests::cluster::Cluster;
 

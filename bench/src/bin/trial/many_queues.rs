@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bellwether_client::{BrokerId, ClusterStatus, Drain};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::{ClusterStatus, Drain};
 use bellwether_integration_tests::broker::Broker;
 use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::driver::Driver;

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bellwether_bench::workload::Workload;
-use bellwether_client::{BrokerId, Drain};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::Drain;
 use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::driver::Driver;
 use bellwether_integration_tests::eventually::eventually;

@@ -15,7 +15,7 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{ControllerRecord, UnknownFields};
 use bellwether_protocol::client::{MoveKind, MoveProgress};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, QueueId};
 use bellwether_replication::CasOutcome;
 use bellwether_shard::shard::ports::QueueStateStore as _;
 use futures::future::join_all;
@@ -116,7 +116,7 @@ impl<'a> Controller<'a> {
         *state.lock().await = State::default();
     }
 
-    async fn poll(&mut self, me: BrokerLife) {
+    async fn poll(&mut self, me: BrokerIncarnation) {
         self.balancer.refresh_figures().await;
         if !self.is_round_due().await {
             return;
@@ -184,7 +184,7 @@ impl<'a> Controller<'a> {
         overdue.map(|(broker, _)| *broker).collect()
     }
 
-    async fn execute(&mut self, me: BrokerLife, plan: &Plan) {
+    async fn execute(&mut self, me: BrokerIncarnation, plan: &Plan) {
         let balancer = self.balancer;
         for (Move { queue, .. }, took) in &plan.finished {
             let name = balancer.catalog().name_of(*queue);

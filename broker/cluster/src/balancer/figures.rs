@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_coordinator::balance::{BrokerFigures, ClusterView};
 use bellwether_protocol::client::{BrokerUsage, LoadReport, ReplicaLoad};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, QueueId};
 use bellwether_shard::names::QueueKind;
 
 use super::smoothed::Smoothed;
@@ -24,7 +24,7 @@ pub(super) struct Figures {
 
 /// One broker's last report.
 struct Reported {
-    incarnation: BrokerLife,
+    incarnation: BrokerIncarnation,
     at: Instant,
     /// Without traffic.
     usage: BrokerUsage,
@@ -47,7 +47,7 @@ impl Traffic {
 
 impl Figures {
     /// Takes the answers of all live brokers. `None` stands for one that did not answer.
-    pub fn update(&mut self, now: Instant, answers: Vec<(BrokerLife, Option<LoadReport>)>) {
+    pub fn update(&mut self, now: Instant, answers: Vec<(BrokerIncarnation, Option<LoadReport>)>) {
         let mut before = std::mem::take(&mut self.brokers);
         for (incarnation, report) in answers {
             let last = before
@@ -68,7 +68,7 @@ impl Figures {
         self.traffic.retain(|_, traffic| traffic.total() > 0);
     }
 
-    pub fn has_report_of(&self, broker: BrokerLife) -> bool {
+    pub fn has_report_of(&self, broker: BrokerIncarnation) -> bool {
         self.brokers.get(&broker.broker).is_some_and(|reported| reported.incarnation == broker)
     }
 
@@ -128,7 +128,7 @@ impl Figures {
     fn absorb(
         &mut self,
         now: Instant,
-        incarnation: BrokerLife,
+        incarnation: BrokerIncarnation,
         report: LoadReport,
         last: Option<Reported>,
     ) -> Reported {
@@ -173,13 +173,17 @@ mod tests {
 
     const QUEUE: QueueId = QueueId(uuid::Uuid::from_u128(0x4000_8000_0000_0000_0001));
 
-    fn answer(broker: u32, is_leader: bool, published: u64) -> (BrokerLife, Option<LoadReport>) {
+    fn answer(
+        broker: u32,
+        is_leader: bool,
+        published: u64,
+    ) -> (BrokerIncarnation, Option<LoadReport>) {
         let mut replica = ReplicaLoad::new(QUEUE);
         replica.is_leader = is_leader;
         replica.published_bytes = published;
         let mut report = LoadReport::default();
         report.replicas = vec![replica];
-        (BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(1) }, Some(report))
+        (BrokerIncarnation { broker: BrokerId(broker), incarnation: Incarnation(1) }, Some(report))
     }
 
     #[test]

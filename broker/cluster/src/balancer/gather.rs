@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::records::FEATURE_LEVEL_BALANCING;
 use bellwether_protocol::client::{LoadReport, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::statistics::StatisticsQuery;
 use futures::future::join_all;
@@ -83,7 +83,7 @@ impl Balancer {
     }
 
     /// The live brokers that know the balancer's requests.
-    pub(super) fn reporting_brokers(&self) -> Vec<BrokerLife> {
+    pub(super) fn reporting_brokers(&self) -> Vec<BrokerIncarnation> {
         let live = self.catalog().members().into_values().flatten();
         let able = live.filter(|record| record.feature_level >= FEATURE_LEVEL_BALANCING);
         able.map(|record| record.incarnation).collect()
@@ -92,7 +92,7 @@ impl Balancer {
     /// Asks another broker. `None` if it refuses or does not answer within `limit`.
     pub(super) async fn ask(
         &self,
-        broker: BrokerLife,
+        broker: BrokerIncarnation,
         request: Request,
         limit: Duration,
     ) -> Option<Response> {
@@ -108,7 +108,7 @@ impl Balancer {
 
     async fn ask_for_load(
         &self,
-        broker: BrokerLife,
+        broker: BrokerIncarnation,
         short_of_space: Option<Vec<BrokerId>>,
     ) -> Option<LoadReport> {
         if broker.broker == self.catalog().me() {

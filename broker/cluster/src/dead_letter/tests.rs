@@ -10,7 +10,7 @@ use bellwether_log::{
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, Epoch, Incarnation, Offset, OffsetRange, QueueId, Seq,
+    BrokerId, BrokerIncarnation, Epoch, Incarnation, Offset, OffsetRange, QueueId, Seq,
 };
 use bellwether_protocol::message::{MESSAGE_BYTES_MAX, MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, ProducerName, QueueName, RoutingKey, VirtualHost};
@@ -88,7 +88,7 @@ fn jobs_target() -> MoveTarget {
 }
 
 fn led() -> Leadership {
-    let incarnation = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+    let incarnation = BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) };
     Leadership::Led(LeaderTerm { incarnation, epoch: Epoch(1) })
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, StoreId};
+use bellwether_protocol::ids::{BrokerIncarnation, StoreId};
 use bellwether_protocol::peer::{PeerFrame, PeerHello, WriteBuffer};
 use bellwether_protocol::{CodecError, Frame, FrameCodec};
 use bellwether_shard::shard::input::{
@@ -65,8 +65,8 @@ const GOODBYE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The shared handle to a peer connection.
 pub(super) struct PeerConnection {
     /// The incarnation of this broker that performed the handshake.
-    pub local: BrokerLife,
-    pub peer: BrokerLife,
+    pub local: BrokerIncarnation,
+    pub peer: BrokerIncarnation,
     pub store: StoreId,
     pub side: Side,
     pub id: ConnectionId,
@@ -111,7 +111,7 @@ impl ConnectionEnd {
 
 impl PeerConnection {
     pub fn new(
-        local: BrokerLife,
+        local: BrokerIncarnation,
         theirs: &PeerHello,
         side: Side,
         bulk_bytes_max: usize,

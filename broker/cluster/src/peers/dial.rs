@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, StoreId};
 use bellwether_protocol::peer::{PeerHello, Purpose};
 use bellwether_shard::shard::input::{PeerEvent, Side};
 use tokio::net::TcpStream;
@@ -32,7 +32,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(300);
 /// A broker's address and incarnation, as registered with the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
-    pub incarnation: BrokerLife,
+    pub incarnation: BrokerIncarnation,
     pub address: String,
     /// Whether the broker advertises peer TLS.
     pub tls: bool,
@@ -41,7 +41,7 @@ pub(super) struct Target {
 /// A broker whose connection was reset, and which may be dead.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Suspect {
-    pub incarnation: BrokerLife,
+    pub incarnation: BrokerIncarnation,
     pub store: StoreId,
 }
 
@@ -224,7 +224,7 @@ async fn resolve_suspicion(shared: &Shared, broker: BrokerId, theirs: &PeerHello
     }
 }
 
-async fn report_dead(shared: &Shared, incarnation: BrokerLife, why: &'static str) {
+async fn report_dead(shared: &Shared, incarnation: BrokerIncarnation, why: &'static str) {
     tracing::warn!(peer = %incarnation, evidence = why, "a broker's process is dead");
     shared.broadcast(|| PeerEvent::Dead { peer: incarnation }).await;
 }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_shard::shard::input::Side;
 
 /// Two losses further apart are unrelated. It is twice the longest idle timeout.
@@ -14,7 +14,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// The recent losses of each connection.
 #[derive(Default)]
-pub(super) struct Flapping(Mutex<HashMap<(BrokerLife, Side), Loss>>);
+pub(super) struct Flapping(Mutex<HashMap<(BrokerIncarnation, Side), Loss>>);
 
 struct Loss {
     at: Instant,
@@ -30,7 +30,7 @@ impl Loss {
 }
 
 impl Flapping {
-    pub fn record_loss(&self, peer: BrokerLife, side: Side, now: Instant) {
+    pub fn record_loss(&self, peer: BrokerIncarnation, side: Side, now: Instant) {
         let mut losses = self.lock();
         losses.retain(|_, loss| now < loss.flaps_until().max(loss.at + INTERVAL_MAX));
         let interval = losses.get(&(peer, side)).map(|previous| now - previous.at);
@@ -39,7 +39,7 @@ impl Flapping {
     }
 
     /// The peers with a flapping connection. One that died lost each connection only once.
-    pub fn peers(&self, now: Instant) -> Vec<BrokerLife> {
+    pub fn peers(&self, now: Instant) -> Vec<BrokerIncarnation> {
         let mut peers = Vec::new();
         for ((peer, _), loss) in self.lock().iter() {
             if now < loss.flaps_until() && !peers.contains(peer) {
@@ -49,7 +49,7 @@ impl Flapping {
         peers
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<(BrokerLife, Side), Loss>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<(BrokerIncarnation, Side), Loss>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -60,7 +60,8 @@ mod tests {
 
     use super::*;
 
-    const PEER: BrokerLife = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+    const PEER: BrokerIncarnation =
+        BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) };
 
     #[test]
     fn connection_flaps_from_its_second_loss_until_it_lasts() {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::peer::{PeerFrame, PeerHello, VERSIONS};
 use bellwether_protocol::{CodecError, Frame, FrameCodec, Limits, negotiate};
 use bellwether_tls::BrokerName;
@@ -204,6 +204,6 @@ pub(super) fn hello(
 }
 
 /// Whether these are different incarnations of the same broker.
-pub(super) fn is_other_incarnation(first: BrokerLife, second: BrokerLife) -> bool {
+pub(super) fn is_other_incarnation(first: BrokerIncarnation, second: BrokerIncarnation) -> bool {
     first.broker == second.broker && first.incarnation != second.incarnation
 }

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use bellwether_journal::JournalMetrics;
 use bellwether_net::Resolver;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ClusterId, Epoch, QueueId, StoreId};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_replication::RoundTrips;
 use bellwether_shard::publish::{PeerPort, ShardPort};
@@ -104,7 +104,7 @@ pub struct PeersConfig {
 /// This broker's current incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LocalBroker {
-    incarnation: BrokerLife,
+    incarnation: BrokerIncarnation,
     /// Whether the broker has checked its leftover replicas. Until then it answers only hellos.
     ready: bool,
 }
@@ -171,7 +171,7 @@ impl Peers {
         config: PeersConfig,
         listener: Option<TcpListener>,
         incarnations: watch::Receiver<Option<IncarnationSession>>,
-        starting: watch::Receiver<Option<BrokerLife>>,
+        starting: watch::Receiver<Option<BrokerIncarnation>>,
         shards: Arc<dyn ShardPort>,
         leases: Arc<Leases>,
         metrics: Arc<Metrics>,
@@ -283,7 +283,11 @@ impl Peers {
         }
     }
 
-    fn forward_to(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>> {
+    fn forward_to(
+        &self,
+        to: BrokerIncarnation,
+        publish: QueuePublish,
+    ) -> Result<(), Box<QueuePublish>> {
         // The refusal makes the publisher redirect its client.
         if self.shared.cut_off_peers().contains(&to) {
             return Err(Box::new(publish));
@@ -304,7 +308,7 @@ impl Peers {
 /// coordinator disconnect closes no connection.
 async fn track_incarnation(
     mut incarnations: watch::Receiver<Option<IncarnationSession>>,
-    mut starting: watch::Receiver<Option<BrokerLife>>,
+    mut starting: watch::Receiver<Option<BrokerIncarnation>>,
     present: watch::Sender<Option<LocalBroker>>,
     shutdown: CancellationToken,
 ) {
@@ -339,15 +343,19 @@ fn set_target(sender: &watch::Sender<Option<Target>>, target: Option<Target>) {
 }
 
 impl PeerPort for Peers {
-    fn forward(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>> {
+    fn forward(
+        &self,
+        to: BrokerIncarnation,
+        publish: QueuePublish,
+    ) -> Result<(), Box<QueuePublish>> {
         self.forward_to(to, publish)
     }
 
-    fn is_connected(&self, to: BrokerLife) -> bool {
+    fn is_connected(&self, to: BrokerIncarnation) -> bool {
         self.shared.connection(to, Side::Dialed).is_some()
     }
 
-    fn has_died(&self, broker: BrokerLife, session_timeout: Duration) -> bool {
+    fn has_died(&self, broker: BrokerIncarnation, session_timeout: Duration) -> bool {
         self.shared.outages.is_refused(broker) && !self.may_be_running(broker, session_timeout)
     }
 
@@ -364,13 +372,13 @@ impl PeerPort for Peers {
 }
 
 impl PeerSender for Peers {
-    fn to_leader(&self, to: BrokerLife, frame: PeerFrame) -> bool {
+    fn to_leader(&self, to: BrokerIncarnation, frame: PeerFrame) -> bool {
         self.shared
             .connection(to, Side::Dialed)
             .is_some_and(|connection| connection.outbox.push(frame) == PushResult::Queued)
     }
 
-    fn to_follower(&self, to: BrokerLife, frame: PeerFrame) -> SendOutcome {
+    fn to_follower(&self, to: BrokerIncarnation, frame: PeerFrame) -> SendOutcome {
         match self
             .shared
             .connection(to, Side::Accepted)
@@ -382,7 +390,7 @@ impl PeerSender for Peers {
         }
     }
 
-    fn flush_committed(&self, to: BrokerLife) {
+    fn flush_committed(&self, to: BrokerIncarnation) {
         if let Some(connection) = self.shared.connection(to, Side::Accepted) {
             connection.outbox.flush();
         }
@@ -402,7 +410,7 @@ impl PeerSender for Peers {
 
     fn fetch_snapshot(
         &self,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         queue: QueueId,
         epoch: Epoch,
         fetch: u64,
@@ -441,7 +449,7 @@ impl Shared {
 
     /// The peers that this broker's faulty network cuts off. Only a broker that is judged slow has
     /// any: the verdict shows that the fault is at this end, so its clients do better elsewhere.
-    fn cut_off_peers(&self) -> Vec<BrokerLife> {
+    fn cut_off_peers(&self) -> Vec<BrokerIncarnation> {
         if self.metrics.slow.get() == 0 {
             return Vec::new();
         }
@@ -456,7 +464,11 @@ impl Shared {
             .cloned()
     }
 
-    fn connection(&self, incarnation: BrokerLife, side: Side) -> Option<Arc<PeerConnection>> {
+    fn connection(
+        &self,
+        incarnation: BrokerIncarnation,
+        side: Side,
+    ) -> Option<Arc<PeerConnection>> {
         self.connection_of(incarnation.broker, side)
             .filter(|connection| connection.peer == incarnation)
     }
@@ -510,12 +522,12 @@ impl Shared {
     }
 
     /// Whether this is the broker's current incarnation.
-    fn is_current(&self, mine: BrokerLife) -> bool {
+    fn is_current(&self, mine: BrokerIncarnation) -> bool {
         self.me.borrow().as_ref().is_some_and(|me| me.incarnation == mine)
     }
 
     /// Waits until this incarnation has ended.
-    async fn incarnation_ended(&self, mine: BrokerLife) {
+    async fn incarnation_ended(&self, mine: BrokerIncarnation) {
         let mut me = self.me.clone();
         let over = me.wait_for(|me| me.as_ref().is_none_or(|me| me.incarnation != mine)).await;
         if over.is_err() {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::records::{
     BrokerRecord, FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_VERIFIED_LOGS,
 };
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Seq};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Seq};
 use bellwether_protocol::peer::{DelayComparison, PeerDelay, PeerFrame, StallReport};
 use bellwether_replication::RoundTrips;
 use bellwether_replication::{
@@ -50,9 +50,9 @@ struct State {
     stalls: StallWatch,
     judge: Judge,
     /// The other live brokers that know probes. An older one would close the connection.
-    peers: Vec<BrokerLife>,
+    peers: Vec<BrokerIncarnation>,
     /// Those of them that also know stall reports and retry floors.
-    stall_report_peers: Vec<BrokerLife>,
+    stall_report_peers: Vec<BrokerIncarnation>,
     other_is_slow: bool,
     own_sync_us: u32,
     /// Data has arrived from a peer since [`Probes::take_has_heard_peer`].
@@ -143,7 +143,7 @@ impl Probes {
     }
 
     /// The peers that are judged slow and are stalled now.
-    pub(super) fn stalled_slow_peers(&self) -> Vec<BrokerLife> {
+    pub(super) fn stalled_slow_peers(&self) -> Vec<BrokerIncarnation> {
         self.state().stalls.stalled_slow_peers(Instant::now())
     }
 
@@ -152,7 +152,7 @@ impl Probes {
     }
 
     /// Probes `peer` until the future is dropped.
-    pub(super) async fn keep_probing(&self, peer: BrokerLife, outbox: &Outbox) {
+    pub(super) async fn keep_probing(&self, peer: BrokerIncarnation, outbox: &Outbox) {
         let mut padding_due = Instant::now() + FIRST_PADDING_AFTER;
         let mut floors_due = Instant::now();
         loop {
@@ -178,20 +178,20 @@ impl Probes {
     }
 
     /// Records that data has arrived on the connection that this broker dialed.
-    pub(super) fn record_data(&self, peer: BrokerLife) {
+    pub(super) fn record_data(&self, peer: BrokerIncarnation) {
         let mut state = self.state();
         state.has_heard_peer = true;
         state.stalls.record_data(peer);
     }
 
     /// Records that this broker is not reading from `peer`, which therefore is not silent.
-    pub(super) fn excuse(&self, peer: BrokerLife) {
+    pub(super) fn excuse(&self, peer: BrokerIncarnation) {
         let mut state = self.state();
         state.stalls.record_data(peer);
         state.stalls.record_reply(peer);
     }
 
-    pub(super) fn handle_stall_report(&self, peer: BrokerLife, report: StallReport) {
+    pub(super) fn handle_stall_report(&self, peer: BrokerIncarnation, report: StallReport) {
         let mut state = self.state();
         let now = Instant::now();
         state.stalls.record_disk_stalls(now, peer, report.own_disk);
@@ -218,7 +218,13 @@ impl Probes {
     }
 
     /// Handles a reply. One whose token this broker cannot have sent measures nothing.
-    pub(super) fn handle_reply(&self, peer: BrokerLife, token: u64, wall_ms: u64, sync_us: u32) {
+    pub(super) fn handle_reply(
+        &self,
+        peer: BrokerIncarnation,
+        token: u64,
+        wall_ms: u64,
+        sync_us: u32,
+    ) {
         let now = Instant::now();
         let sent_after = Duration::from_micros(token);
         let Some(round_trip) = (now - self.began).checked_sub(sent_after) else { return };
@@ -236,7 +242,7 @@ impl Probes {
         self.state().observer.forget(peer);
     }
 
-    fn probe(&self, peer: BrokerLife) -> Option<PeerFrame> {
+    fn probe(&self, peer: BrokerIncarnation) -> Option<PeerFrame> {
         let state = self.state();
         let now = Instant::now();
         state.peers.contains(&peer).then(|| PeerFrame::Probe {
@@ -245,7 +251,7 @@ impl Probes {
         })
     }
 
-    fn stall_report(&self, peer: BrokerLife) -> Option<StallReport> {
+    fn stall_report(&self, peer: BrokerIncarnation) -> Option<StallReport> {
         let state = self.state();
         state.stall_report_peers.contains(&peer).then(|| state.stalls.report(Instant::now(), peer))
     }

@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_replication::UNREACHABLE_REPORT_INTERVAL;
 use bellwether_shard::shard::input::{PeerEvent, Side};
 
@@ -31,7 +31,7 @@ const EXPIRY_NOTICE: Duration = Duration::from_millis(250);
 
 /// The live brokers to which there is no outbound connection.
 #[derive(Default)]
-pub(super) struct Outages(Mutex<HashMap<BrokerLife, Outage>>);
+pub(super) struct Outages(Mutex<HashMap<BrokerIncarnation, Outage>>);
 
 #[derive(Clone, Copy, Default)]
 struct Outage {
@@ -49,25 +49,25 @@ struct Outage {
 
 impl Outages {
     /// Records that the connection to `peer` ended by the idle timeout.
-    pub fn record_silent_connection(&self, peer: BrokerLife) {
+    pub fn record_silent_connection(&self, peer: BrokerIncarnation) {
         self.lock().entry(peer).or_default().has_timed_out = true;
     }
 
     /// Records that `peer` or its host ended the connection.
-    pub fn record_reset(&self, peer: BrokerLife) {
+    pub fn record_reset(&self, peer: BrokerIncarnation) {
         self.lock().entry(peer).or_default().was_reset = true;
     }
 
-    fn was_reset(&self, peer: BrokerLife) -> bool {
+    fn was_reset(&self, peer: BrokerIncarnation) -> bool {
         self.lock().get(&peer).is_some_and(|outage| outage.was_reset)
     }
 
-    pub fn is_refused(&self, peer: BrokerLife) -> bool {
+    pub fn is_refused(&self, peer: BrokerIncarnation) -> bool {
         self.lock().get(&peer).is_some_and(|outage| outage.is_refused)
     }
 
     /// Records why a dial failed.
-    pub fn record_failed_dial(&self, peer: BrokerLife, error: &DialError) {
+    pub fn record_failed_dial(&self, peer: BrokerIncarnation, error: &DialError) {
         if let Some(outage) = self.lock().get_mut(&peer) {
             outage.is_host_silent = matches!(error, DialError::Io(io) if is_silence(io.kind()));
             outage.is_refused = matches!(error, DialError::Refused);
@@ -76,7 +76,7 @@ impl Outages {
 
     /// Counts one check that found exactly `unconnected` without a connection. Returns those to
     /// report.
-    fn count_check(&self, mut unconnected: Vec<BrokerLife>) -> Vec<BrokerLife> {
+    fn count_check(&self, mut unconnected: Vec<BrokerIncarnation>) -> Vec<BrokerIncarnation> {
         let mut outages = self.lock();
         outages.retain(|peer, _| unconnected.contains(peer));
         unconnected.retain(|peer| {
@@ -89,7 +89,7 @@ impl Outages {
     }
 
     /// The peers that have not been heard for `limit`.
-    fn silent_for(&self, limit: Duration, idle_timeout: Duration) -> Vec<BrokerLife> {
+    fn silent_for(&self, limit: Duration, idle_timeout: Duration) -> Vec<BrokerIncarnation> {
         let silence = |outage: &Outage| {
             // A connection also times out when this process was paused, and is then redialed at
             // once.
@@ -103,7 +103,7 @@ impl Outages {
         silent.map(|(peer, _)| *peer).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<BrokerLife, Outage>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<BrokerIncarnation, Outage>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -112,7 +112,7 @@ impl Peers {
     /// Whether a broker that refuses connections may be behind a firewall. A refusal shows a death
     /// only after a reset, and without any later sign of life.
     #[must_use]
-    pub fn may_be_running(&self, peer: BrokerLife, session_timeout: Duration) -> bool {
+    pub fn may_be_running(&self, peer: BrokerIncarnation, session_timeout: Duration) -> bool {
         !self.shared.outages.was_reset(peer)
             || self.shared.connection(peer, Side::Accepted).is_some()
             || self.partitioned(session_timeout).contains(&peer)
@@ -122,7 +122,7 @@ impl Peers {
     /// silence that the session of a dead or frozen broker would not have survived, or their
     /// connections keep failing through this broker's fault.
     #[must_use]
-    pub fn partitioned(&self, session_timeout: Duration) -> Vec<BrokerLife> {
+    pub fn partitioned(&self, session_timeout: Duration) -> Vec<BrokerIncarnation> {
         // ZooKeeper rounds an expiry up to its next tick, which is at most half a session timeout.
         let limit = session_timeout * 3 / 2 + EXPIRY_NOTICE;
         let mut peers =
@@ -172,11 +172,11 @@ fn lease_grants(shared: &Shared) -> BTreeMap<BrokerId, bool> {
 
 /// The number of consecutive checks that found each slow broker stalled.
 #[derive(Default)]
-struct SlowStalls(HashMap<BrokerLife, u32>);
+struct SlowStalls(HashMap<BrokerIncarnation, u32>);
 
 impl SlowStalls {
     /// Counts one check that found exactly `stalled` stalled. Returns those to report.
-    fn count_check(&mut self, stalled: Vec<BrokerLife>) -> Vec<BrokerLife> {
+    fn count_check(&mut self, stalled: Vec<BrokerIncarnation>) -> Vec<BrokerIncarnation> {
         self.0.retain(|peer, _| stalled.contains(peer));
         let mut due = Vec::new();
         for peer in stalled {
@@ -191,11 +191,11 @@ impl SlowStalls {
 }
 
 /// The live brokers that this broker dials without success.
-fn unconnected(shared: &Shared) -> Vec<BrokerLife> {
+fn unconnected(shared: &Shared) -> Vec<BrokerIncarnation> {
     if !shared.me.borrow().is_some_and(|me| me.ready) {
         return Vec::new();
     }
-    let mut peers: Vec<BrokerLife> = {
+    let mut peers: Vec<BrokerIncarnation> = {
         let targets = shared.targets.lock().unwrap_or_else(PoisonError::into_inner);
         let live = targets.values().map(|one| one.borrow().as_ref().map(|to| to.incarnation));
         live.flatten().collect()
@@ -214,7 +214,8 @@ mod tests {
 
     use super::*;
 
-    const PEER: BrokerLife = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+    const PEER: BrokerIncarnation =
+        BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) };
 
     /// The checks, out of `checks` without a connection, that report the peer.
     fn reporting(outages: &Outages, checks: u32) -> Vec<u32> {

@@ -3,7 +3,7 @@
 
 use std::io::{self, Cursor, ErrorKind};
 
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::peer::Purpose;
 use tokio::io::AsyncReadExt;
 
@@ -20,8 +20,8 @@ pub type RelayStream = Box<dyn Duplex>;
 #[derive(Debug, thiserror::Error)]
 #[error("broker {new} answered instead of {old}")]
 pub(crate) struct Replaced {
-    pub old: BrokerLife,
-    pub new: BrokerLife,
+    pub old: BrokerIncarnation,
+    pub new: BrokerIncarnation,
 }
 
 pub(super) type RelayHandler = Box<dyn Fn(RelayStream) + Send + Sync>;
@@ -33,7 +33,7 @@ impl Peers {
     /// [`ErrorKind::ConnectionRefused`] if that incarnation is not serving: nothing listens at its
     /// address, another incarnation answers, or it is still starting. Any other kind says nothing
     /// about the broker, which may be frozen or partitioned.
-    pub async fn dial_relay(&self, to: BrokerLife) -> io::Result<RelayStream> {
+    pub async fn dial_relay(&self, to: BrokerIncarnation) -> io::Result<RelayStream> {
         let me = *self.shared.me.borrow();
         let me = me.filter(|me| me.ready).ok_or_else(|| {
             io::Error::new(ErrorKind::NotConnected, "this broker has not joined the cluster yet")
@@ -66,7 +66,7 @@ impl Peers {
 }
 
 /// Passes an accepted relay connection to the handler.
-pub(super) fn serve(shared: &Shared, framed: Framed<Stream>, from: BrokerLife) {
+pub(super) fn serve(shared: &Shared, framed: Framed<Stream>, from: BrokerIncarnation) {
     match shared.relay_handler.get() {
         Some(handler) => handler(into_stream(framed)),
         None => tracing::debug!(peer = %from, "closed a relay connection during startup"),

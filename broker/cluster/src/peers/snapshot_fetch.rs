@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bellwether_log::{BATCH_BYTES_MAX, Batch};
 use bellwether_protocol::CodecError;
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset, QueueId};
 use bellwether_protocol::peer::{PeerFrame, Purpose};
 use bellwether_shard::shard::input::{PeerEvent, ShardInput};
 use bellwether_shard::shard::ports::{NeededFrom, SnapshotPart};
@@ -40,7 +40,7 @@ const SKIP_BACKOFF: usize = 16;
 /// One fetch of a snapshot from the leader `from`.
 pub(super) struct Fetch {
     pub shared: Arc<Shared>,
-    pub from: BrokerLife,
+    pub from: BrokerIncarnation,
     pub queue: QueueId,
     pub epoch: Epoch,
     pub ticket: u64,

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset, QueueId};
 use bellwether_queue::OffsetSet;
 
 /// The transfers that can be resumed. The oldest is forgotten first.
@@ -17,7 +17,7 @@ const KEPT_FOR: Duration = Duration::from_secs(60);
 /// Identifies a transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct TransferId {
-    pub to: BrokerLife,
+    pub to: BrokerIncarnation,
     pub queue: QueueId,
     pub epoch: Epoch,
     pub at: Offset,

@@ -8,7 +8,7 @@ use bellwether_journal::ReadError;
 use bellwether_log::Batch;
 use bellwether_protocol::CodecError;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset, OffsetRange, QueueId};
 use bellwether_protocol::peer::{CHUNK_BYTES_MAX, PeerFrame};
 use bellwether_queue::OffsetSet;
 use bellwether_shard::shard::input::ShardInput;
@@ -38,7 +38,7 @@ const EXEMPT_PER_PUBLISHED_BYTE: u64 = 2;
 struct Sender<'a> {
     shared: &'a Shared,
     framed: &'a mut Framed<Stream>,
-    to: BrokerLife,
+    to: BrokerIncarnation,
     /// The queue's published bytes at the last read.
     published_bytes: Option<u64>,
     /// The bytes that may be sent without waiting.
@@ -66,7 +66,7 @@ impl From<std::io::Error> for ServeError {
 }
 
 /// Serves one snapshot on a connection that has completed its handshake.
-pub(super) async fn serve(shared: &Arc<Shared>, mut framed: Framed<Stream>, to: BrokerLife) {
+pub(super) async fn serve(shared: &Arc<Shared>, mut framed: Framed<Stream>, to: BrokerIncarnation) {
     let served = tokio::select! {
         served = serve_one(shared, &mut framed, to) => served,
         () = shared.shutdown.cancelled() => return,
@@ -94,7 +94,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, mut framed: Framed<Stream>, to: 
 async fn serve_one(
     shared: &Shared,
     framed: &mut Framed<Stream>,
-    to: BrokerLife,
+    to: BrokerIncarnation,
 ) -> Result<QueueId, ServeError> {
     let asked = tokio::time::timeout(HELLO_TIMEOUT, framed.read())
         .await

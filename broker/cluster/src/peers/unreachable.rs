@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 
 use super::dial::{DialError, Target};
 
@@ -16,7 +16,7 @@ pub(super) struct Unreachable(Option<Outage>);
 
 #[derive(Debug)]
 struct Outage {
-    incarnation: BrokerLife,
+    incarnation: BrokerIncarnation,
     since: Instant,
     warned: Option<Instant>,
 }
@@ -43,7 +43,7 @@ impl Unreachable {
     }
 
     /// Records a failure. Returns the length of the outage if a warning is due.
-    fn warning_due(&mut self, incarnation: BrokerLife, now: Instant) -> Option<Duration> {
+    fn warning_due(&mut self, incarnation: BrokerIncarnation, now: Instant) -> Option<Duration> {
         self.0.take_if(|outage| outage.incarnation != incarnation);
         let outage = self.0.get_or_insert(Outage { incarnation, since: now, warned: None });
         if now - outage.warned.unwrap_or(outage.since) < WARN_INTERVAL {
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn only_a_lasting_outage_of_one_incarnation_is_warned_about() {
         let incarnation =
-            |number| BrokerLife { broker: BrokerId(2), incarnation: Incarnation(number) };
+            |number| BrokerIncarnation { broker: BrokerId(2), incarnation: Incarnation(number) };
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut peer = Unreachable::default();

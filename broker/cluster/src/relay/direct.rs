@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bellwether_protocol::client::{RelayRequest, Request, Response};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_protocol::names::VirtualHost;
 use futures::future::join_all;
 use tracing::debug;
@@ -26,7 +26,11 @@ impl Relay {
     ///
     /// # Errors
     /// The broker cannot be reached, or refuses the request.
-    pub async fn ask(&self, broker: BrokerLife, request: Request) -> Result<Response, ErrorBody> {
+    pub async fn ask(
+        &self,
+        broker: BrokerIncarnation,
+        request: Request,
+    ) -> Result<Response, ErrorBody> {
         let connection = || self.inner.connections.to(broker, &VirtualHost::default());
         let first = connection();
         match first.call(request.clone()).await {
@@ -39,11 +43,11 @@ impl Relay {
     /// Sends a request to each of `brokers`. Returns those that have done it within `limit`.
     pub(super) async fn ask_each(
         &self,
-        brokers: &[BrokerLife],
+        brokers: &[BrokerIncarnation],
         request: &RelayRequest,
         limit: Duration,
-    ) -> Vec<BrokerLife> {
-        let ask = |other: BrokerLife| async move {
+    ) -> Vec<BrokerIncarnation> {
+        let ask = |other: BrokerIncarnation| async move {
             let call = self.ask(other, Request::Relay(request.clone()));
             let answer = tokio::time::timeout(limit, call).await;
             let is_done = matches!(answer, Ok(Ok(_)));

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bellwether_protocol::client::{RelayRequest, Request};
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_shard::names::ephemeral;
 use futures::future::join_all;
 use tracing::debug;
@@ -26,8 +26,8 @@ impl Relay {
         self.flush(|_| true).await;
     }
 
-    async fn flush(&self, is_wanted: impl Fn(&BrokerLife) -> bool) -> bool {
-        let flush = |other: BrokerLife| async move {
+    async fn flush(&self, is_wanted: impl Fn(&BrokerIncarnation) -> bool) -> bool {
+        let flush = |other: BrokerIncarnation| async move {
             let call = self.ask(other, Request::Relay(RelayRequest::Flush));
             let answer = tokio::time::timeout(FLUSH_TIMEOUT, call).await;
             let is_flushed = matches!(answer, Ok(Ok(_)));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{BrokerRole, PeerReport, RelayRequest, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_routing::freshness::{
     DECLARATION_WAIT_MAX, Effect, Freshness, GAP, Observation, SILENT_PEER_WAIT, SessionState, TICK,
@@ -43,7 +43,7 @@ impl Relay {
 
     /// Answers [`RelayRequest::CheckPeer`].
     #[must_use]
-    pub fn report_to(&self, peer: BrokerLife, role: BrokerRole) -> PeerReport {
+    pub fn report_to(&self, peer: BrokerIncarnation, role: BrokerRole) -> PeerReport {
         let is_registered = self.inner.leaders.cluster.other_brokers().contains(&peer);
         self.freshness().report_to(now(), peer, role, is_registered)
     }
@@ -127,7 +127,7 @@ impl Relay {
     }
 
     /// Asks a peer that does not know [`RelayRequest::CheckPeer`].
-    async fn ask_older_peer(&self, peer: BrokerLife, catalog: &Catalog) {
+    async fn ask_older_peer(&self, peer: BrokerIncarnation, catalog: &Catalog) {
         let Some(away) = self.freshness().away_for(now()) else { return };
         // A connection that hangs counts as current for a part of the session timeout.
         let within_ms = (away + catalog.session_timeout()).as_millis() as u64;
@@ -151,7 +151,7 @@ impl Relay {
     }
 
     /// Whether `peer` reaches the coordinator both now and after `time`.
-    async fn reaches_coordinator_for(&self, peer: BrokerLife, time: Duration) -> bool {
+    async fn reaches_coordinator_for(&self, peer: BrokerIncarnation, time: Duration) -> bool {
         for delay in [Duration::ZERO, time] {
             sleep(delay).await;
             let answer = self.call_peer(peer, RelayRequest::CatchUp, SILENT_PEER_WAIT).await;
@@ -166,10 +166,10 @@ impl Relay {
     /// peer has restarted, so the request goes to whichever incarnation runs now.
     async fn call_peer(
         &self,
-        mut peer: BrokerLife,
+        mut peer: BrokerIncarnation,
         request: RelayRequest,
         limit: Duration,
-    ) -> Option<(BrokerLife, Result<Response, ErrorBody>)> {
+    ) -> Option<(BrokerIncarnation, Result<Response, ErrorBody>)> {
         let call = async {
             loop {
                 let connection = self.inner.connections.to(peer, &VirtualHost::default());

@@ -8,7 +8,7 @@ use bellwether_coordinator::records::{
     FEATURE_LEVEL_AMQP, FEATURE_LEVEL_AMQP10, FEATURE_LEVEL_REQUEUE_CAUSES,
 };
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::publish::{LeaderLookup, Leadership};
 use rustc_hash::FxHashMap;
@@ -33,7 +33,7 @@ pub(super) trait ClusterView: Send + Sync {
     fn leadership(&self, queue: QueueId) -> Leadership;
 
     /// The follower from which this broker should read a stream. `None` means the leader.
-    fn read_follower(&self, stream: QueueId) -> Option<BrokerLife>;
+    fn read_follower(&self, stream: QueueId) -> Option<BrokerIncarnation>;
 
     /// The error for a queue that is [`Leadership::Stopped`].
     fn stopped_error(&self, queue: QueueId) -> ErrorBody;
@@ -44,19 +44,19 @@ pub(super) trait ClusterView: Send + Sync {
     }
 
     /// This broker's incarnation, if it is registered.
-    fn own_incarnation(&self) -> Option<BrokerLife>;
+    fn own_incarnation(&self) -> Option<BrokerIncarnation>;
 
     /// A counter that changes whenever a leadership or an ISR does.
     fn versions(&self) -> watch::Receiver<u64>;
 
     /// The other live brokers that accept relay connections.
-    fn other_brokers(&self) -> Vec<BrokerLife>;
+    fn other_brokers(&self) -> Vec<BrokerIncarnation>;
 
     /// Whether the broker accepts `Requeue`, `Close` and a prefetch of 0.
-    fn knows_requeue_causes(&self, broker: BrokerLife) -> bool;
+    fn knows_requeue_causes(&self, broker: BrokerIncarnation) -> bool;
 
     /// Whether the broker supports message credit and selectors. `None` if it is not known yet.
-    fn knows_credit(&self, broker: BrokerLife) -> Option<bool>;
+    fn knows_credit(&self, broker: BrokerIncarnation) -> Option<bool>;
 
     /// A counter that changes whenever a queue's options do.
     fn definitions_version(&self) -> u64;
@@ -87,7 +87,7 @@ impl ClusterView for Catalog {
         }
     }
 
-    fn read_follower(&self, stream: QueueId) -> Option<BrokerLife> {
+    fn read_follower(&self, stream: QueueId) -> Option<BrokerIncarnation> {
         self.follower_to_read(stream).map(|record| record.incarnation)
     }
 
@@ -99,7 +99,7 @@ impl ClusterView for Catalog {
         LeaderLookup::awaited_brokers(self, queue)
     }
 
-    fn own_incarnation(&self) -> Option<BrokerLife> {
+    fn own_incarnation(&self) -> Option<BrokerIncarnation> {
         let mut live = self.live_brokers().into_iter().map(|record| record.incarnation);
         live.find(|incarnation| incarnation.broker == self.me())
     }
@@ -108,18 +108,18 @@ impl ClusterView for Catalog {
         self.changes()
     }
 
-    fn other_brokers(&self) -> Vec<BrokerLife> {
+    fn other_brokers(&self) -> Vec<BrokerIncarnation> {
         let live = self.live_brokers();
         let capable = live.iter().filter(|record| record.feature_level >= FEATURE_LEVEL_AMQP);
         capable.map(|record| record.incarnation).filter(|other| other.broker != self.me()).collect()
     }
 
-    fn knows_requeue_causes(&self, broker: BrokerLife) -> bool {
+    fn knows_requeue_causes(&self, broker: BrokerIncarnation) -> bool {
         let record = self.live_brokers().into_iter().find(|record| record.incarnation == broker);
         record.is_some_and(|record| record.feature_level >= FEATURE_LEVEL_REQUEUE_CAUSES)
     }
 
-    fn knows_credit(&self, broker: BrokerLife) -> Option<bool> {
+    fn knows_credit(&self, broker: BrokerIncarnation) -> Option<bool> {
         let record = self.live_brokers().into_iter().find(|record| record.incarnation == broker);
         record.map(|record| record.feature_level >= FEATURE_LEVEL_AMQP10)
     }
@@ -165,7 +165,7 @@ struct Waiter {
 #[derive(Clone, Copy)]
 enum Seen {
     Leadership(Leadership),
-    ReadFollower(Option<BrokerLife>),
+    ReadFollower(Option<BrokerIncarnation>),
 }
 
 /// Removes a waiter when its future is dropped.
@@ -193,7 +193,7 @@ impl Leaders {
     }
 
     /// Waits until the follower from which to read a stream differs from `seen`.
-    pub async fn read_follower_changed(&self, stream: QueueId, seen: Option<BrokerLife>) {
+    pub async fn read_follower_changed(&self, stream: QueueId, seen: Option<BrokerIncarnation>) {
         self.outdated(stream, Seen::ReadFollower(seen)).await;
     }
 
@@ -207,7 +207,7 @@ impl Leaders {
     }
 
     /// Waits until the queue is deleted, has stopped, or is led by a broker other than `leader`.
-    pub async fn replaced(&self, queue: QueueId, leader: BrokerLife) {
+    pub async fn replaced(&self, queue: QueueId, leader: BrokerIncarnation) {
         let is_replaced = |leadership| match leadership {
             Leadership::Led(term) => term.incarnation != leader,
             Leadership::Vacant => false,

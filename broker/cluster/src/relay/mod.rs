@@ -42,7 +42,7 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bellwether_protocol::client::DeliveredRun;
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_routing::freshness::Freshness;
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
@@ -63,19 +63,19 @@ use crate::metadata::Catalog;
 pub trait RelayDialer: Send + Sync {
     /// Connects to this incarnation of a broker, which may be the local one. The stream carries the
     /// native client protocol, starting with `Hello`.
-    async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>>;
+    async fn dial(&self, to: BrokerIncarnation) -> io::Result<Box<dyn Duplex>>;
 
     /// Like [`RelayDialer::dial`], for a connection that carries deliveries. The local broker
     /// passes them through the returned receiver.
     async fn dial_for_deliveries(
         &self,
-        to: BrokerLife,
+        to: BrokerIncarnation,
     ) -> io::Result<(Box<dyn Duplex>, Option<local::DeliveryReceiver>)> {
         Ok((self.dial(to).await?, None))
     }
 
     /// Whether a refused connection may be a firewall's doing, and no sign of a death.
-    fn may_be_running(&self, _broker: BrokerLife) -> bool {
+    fn may_be_running(&self, _broker: BrokerIncarnation) -> bool {
         false
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bellwether_protocol::client::{Binding, RelayRequest, Request};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 use futures::StreamExt;
 use futures::future::join_all;
@@ -90,7 +90,7 @@ impl Relay {
         let Ok(queue) = QueueName::new(key) else { return false };
         let binding = Box::new(Binding::of_queue(ExchangeName::default(), queue, key.clone()));
         let request = &Request::Relay(RelayRequest::CheckBinding(binding));
-        let knows = |peer: BrokerLife| async move {
+        let knows = |peer: BrokerIncarnation| async move {
             let connection = self.inner.connections.to(peer, host);
             let answer = tokio::time::timeout(LOOKUP_TIMEOUT, connection.call(request.clone()));
             matches!(answer.await, Ok(Ok(_)))
@@ -119,7 +119,7 @@ impl Relay {
 
     /// Asks the peers, and records whether the coordinator is down for all.
     async fn probe_for_outage(&self) -> bool {
-        let probe = |broker: BrokerLife| async move {
+        let probe = |broker: BrokerIncarnation| async move {
             let connection = self.inner.connections.to(broker, &VirtualHost::default());
             let call = connection.call(Request::Relay(RelayRequest::CatchUp));
             let caught_up = matches!(tokio::time::timeout(PROBE_TIMEOUT, call).await, Ok(Ok(_)));

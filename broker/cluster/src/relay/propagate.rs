@@ -8,7 +8,7 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellwether_protocol::client::{DocumentVersion, RelayRequest, Request};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_routing::freshness::Declaration;
 use futures::future::join_all;
@@ -62,7 +62,7 @@ impl Relay {
     }
 
     async fn await_peers(&self, request: &RelayRequest, declaration: Declaration) {
-        let wait = |peer: BrokerLife| async move {
+        let wait = |peer: BrokerIncarnation| async move {
             let reason = self.await_peer(peer, request, declaration).await.err()?;
             Some(format!("broker {}: {reason}", peer.broker))
         };
@@ -85,7 +85,7 @@ impl Relay {
     /// The error is the reason why `peer` was skipped.
     async fn await_peer(
         &self,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         request: &RelayRequest,
         declaration: Declaration,
     ) -> Result<(), String> {
@@ -99,7 +99,11 @@ impl Relay {
     }
 
     /// Repeats `request` until it succeeds. The error says why `peer` is taken for dead.
-    async fn ask_to_load(&self, peer: BrokerLife, request: &RelayRequest) -> Result<(), String> {
+    async fn ask_to_load(
+        &self,
+        peer: BrokerIncarnation,
+        request: &RelayRequest,
+    ) -> Result<(), String> {
         let mut attempts = 0;
         loop {
             // The request covers all virtual hosts, so any connection will do.

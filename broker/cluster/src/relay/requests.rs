@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellwether_protocol::client::{Browsed, RelayCounts, RelayRequest, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::ids::{BrokerLife, OffsetRange, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, OffsetRange, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::publishing_ids::PublisherName;
 use bellwether_shard::names::QueueKind;
@@ -212,7 +212,7 @@ impl Relay {
     /// stays open.
     async fn attempt(
         &self,
-        leader: BrokerLife,
+        leader: BrokerIncarnation,
         host: &VirtualHost,
         queue: QueueId,
         request: &Request,

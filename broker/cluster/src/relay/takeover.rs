@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bellwether_protocol::client::{RelayRequest, Request};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerLife, Epoch, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::shard::RELAY_WAIT_MAX;
 use tokio::time::{sleep, timeout};
@@ -52,7 +52,7 @@ impl Relay {
     pub async fn reattached(
         &self,
         queue: QueueId,
-        leader: BrokerLife,
+        leader: BrokerIncarnation,
         epoch: Epoch,
     ) -> Result<(), ErrorBody> {
         let all = async {
@@ -67,9 +67,9 @@ impl Relay {
     /// `false` if it has lost its session or stays silent.
     pub async fn await_consumers(
         &self,
-        broker: BrokerLife,
+        broker: BrokerIncarnation,
         queue: QueueId,
-        leader: BrokerLife,
+        leader: BrokerIncarnation,
         epoch: Epoch,
     ) -> bool {
         let request = Request::Relay(RelayRequest::AwaitConsumers { queue, leader, epoch });

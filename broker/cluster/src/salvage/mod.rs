@@ -28,7 +28,7 @@ use bellwether_coordinator::records::{FEATURE_LEVEL_VERIFIED_LOGS, QueueState};
 use bellwether_journal::disk::Disk;
 use bellwether_protocol::client::{RemnantChunk, RemnantRequest, SalvageReport, SalvageRequest};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::{LogUse, Queue, Salvage, Salvaged};
@@ -138,7 +138,7 @@ impl Salvager {
         &self,
         local: &LocalReplica,
         state: &QueueState,
-        brokers: &[BrokerLife],
+        brokers: &[BrokerIncarnation],
         accepted: &SalvageReport,
         reading: Option<Reading>,
     ) -> Result<SalvageReport, ErrorBody> {
@@ -159,9 +159,9 @@ impl Salvager {
         &self,
         id: QueueId,
         state: &QueueState,
-        brokers: &[BrokerLife],
+        brokers: &[BrokerIncarnation],
     ) -> Result<Reading, ErrorBody> {
-        let open = |broker: &BrokerLife| self.open_source(*broker, id);
+        let open = |broker: &BrokerIncarnation| self.open_source(*broker, id);
         let sources = try_join_all(brokers.iter().map(open)).await?;
         let heads: Vec<_> = sources.iter().map(|source| (source.broker(), source.head())).collect();
         let short = verdict::short_brokers(state, &heads);
@@ -179,8 +179,8 @@ impl Salvager {
         name: &QueueName,
         local: &LocalReplica,
         state: &QueueState,
-        live: &[BrokerLife],
-    ) -> Result<Vec<BrokerLife>, ErrorBody> {
+        live: &[BrokerIncarnation],
+    ) -> Result<Vec<BrokerIncarnation>, ErrorBody> {
         let (catalog, status) =
             (self.declarations.catalog(), local.ask(SalvageStep::Inspect).await?);
         let me = catalog.me();
@@ -200,7 +200,7 @@ impl Salvager {
             live.iter().copied().filter(|it| has_replica(it.broker)).collect();
         brokers.sort_unstable();
         let members = catalog.members();
-        for BrokerLife { broker, .. } in &brokers {
+        for BrokerIncarnation { broker, .. } in &brokers {
             let record = members.get(broker).and_then(Option::as_ref);
             if record.is_some_and(|record| record.feature_level < FEATURE_LEVEL_VERIFIED_LOGS) {
                 let text = format!(
@@ -213,7 +213,11 @@ impl Salvager {
         Ok(brokers)
     }
 
-    async fn open_source(&self, broker: BrokerLife, queue: QueueId) -> Result<Source, ErrorBody> {
+    async fn open_source(
+        &self,
+        broker: BrokerIncarnation,
+        queue: QueueId,
+    ) -> Result<Source, ErrorBody> {
         let link = match broker.broker == self.declarations.catalog().me() {
             true => source::Link::Local(Arc::clone(&self.remnants)),
             false => source::Link::Remote(self.relay.clone()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bellwether_journal::RemnantPage;
 use bellwether_protocol::client::{RemnantChunk, RemnantPart, RemnantRequest, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Offset, QueueId};
 use bytes::{Bytes, BytesMut};
 use tokio::time::timeout;
 
@@ -29,14 +29,18 @@ pub(super) enum Link {
 /// An open scan. Dropping it ends the scan.
 pub(super) struct Source {
     link: Link,
-    broker: BrokerLife,
+    broker: BrokerIncarnation,
     queue: QueueId,
     scan: u64,
     head: Head,
 }
 
 impl Source {
-    pub async fn open(link: Link, broker: BrokerLife, queue: QueueId) -> Result<Source, ErrorBody> {
+    pub async fn open(
+        link: Link,
+        broker: BrokerIncarnation,
+        queue: QueueId,
+    ) -> Result<Source, ErrorBody> {
         let mut source =
             Source { link, broker, queue, scan: rand::random(), head: Head::default() };
         source.head = Head::decode(&source.fetch(RemnantPart::Head, Offset(0)).await?)?;
@@ -110,7 +114,7 @@ impl Drop for Source {
 impl Link {
     async fn ask(
         &self,
-        broker: BrokerLife,
+        broker: BrokerIncarnation,
         request: RemnantRequest,
     ) -> Result<RemnantChunk, ErrorBody> {
         let answer = match self {

@@ -9,7 +9,7 @@ use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_AMQP};
 use bellwether_protocol::client::stats::{ReportRequest, StatsRequest, StatsResponse};
 use bellwether_protocol::client::{Request, Response};
 use bellwether_protocol::error::ErrorCode;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, QueueId};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
@@ -30,7 +30,7 @@ pub(super) struct Peers {
     relay: Relay,
     catalog: Catalog,
     /// The live brokers that missed the time limit. Each has one probe running.
-    silent: Arc<Mutex<HashSet<BrokerLife>>>,
+    silent: Arc<Mutex<HashSet<BrokerIncarnation>>>,
 }
 
 impl Statistics {
@@ -54,12 +54,16 @@ impl Peers {
     }
 
     /// The live incarnation of a broker, unless it is too old to report.
-    pub fn reporting(&self, id: BrokerId) -> Option<BrokerLife> {
+    pub fn reporting(&self, id: BrokerId) -> Option<BrokerIncarnation> {
         let record: Arc<BrokerRecord> = self.catalog.members().remove(&id)??;
         (record.feature_level >= FEATURE_LEVEL_AMQP).then_some(record.incarnation)
     }
 
-    pub async fn ask(&self, broker: BrokerLife, request: StatsRequest) -> Option<StatsResponse> {
+    pub async fn ask(
+        &self,
+        broker: BrokerIncarnation,
+        request: StatsRequest,
+    ) -> Option<StatsResponse> {
         if lock(&self.silent).contains(&broker) {
             return None;
         }
@@ -78,7 +82,7 @@ impl Peers {
     }
 
     /// Runs until the broker answers, is no longer live, or this broker stops.
-    async fn probe(self, broker: BrokerLife) {
+    async fn probe(self, broker: BrokerIncarnation) {
         debug!(broker.id = %broker, "a broker is silent; its statistics are unknown");
         let cheapest = StatsRequest::Report(ReportRequest::Queue(QueueId(uuid::Uuid::nil())));
         while self.reporting(broker.broker) == Some(broker) {

@@ -11,7 +11,7 @@ mod progress;
 use std::str::FromStr;
 
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, Incarnation, Offset, OffsetRange, QueueId, Seq,
+    BrokerId, BrokerIncarnation, Incarnation, Offset, OffsetRange, QueueId, Seq,
 };
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, ProducerName, RoutingKey};
@@ -312,7 +312,7 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
             let broker = BrokerId(payload.rest.get_u32());
             let incarnation = Incarnation(payload.rest.get_u64());
             let time_ms = payload.rest.get_u64();
-            Record::EpochStart { leader: BrokerLife { broker, incarnation }, time_ms }
+            Record::EpochStart { leader: BrokerIncarnation { broker, incarnation }, time_ms }
         }
         RecordKind::Enqueue
         | RecordKind::EnqueueWithAttributes

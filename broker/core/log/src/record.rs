@@ -1,6 +1,6 @@
 //! Log records: the decoded contents of a batch, which the queue state machine applies.
 
-use bellwether_protocol::ids::{BrokerLife, Offset, OffsetRange, QueueId, Seq};
+use bellwether_protocol::ids::{BrokerIncarnation, Offset, OffsetRange, QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{CursorName, ExchangeName, ProducerName, RoutingKey};
 use bytes::Bytes;
@@ -459,7 +459,7 @@ pub struct Consumers {
 pub enum Record {
     /// The first record of an epoch.
     EpochStart {
-        leader: BrokerLife,
+        leader: BrokerIncarnation,
         time_ms: u64,
     },
     Enqueue(Enqueue),

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{Committed, QueueState};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Offset, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Offset, StoreId};
 use bellwether_protocol::peer::{NoPosition, Position, Subscription};
 
 use crate::unclean_election::{ForceError, ForceRequest};
@@ -14,55 +14,61 @@ use crate::unclean_election::{ForceError, ForceRequest};
 pub enum Event {
     /// This broker's incarnation began (a session is open and stale registrations are gone), or
     /// ended (`None`).
-    Incarnation(Option<BrokerLife>),
+    Incarnation(Option<BrokerIncarnation>),
     /// Whether the coordinator session is connected. A disconnect ends no role.
     Connected(bool),
     /// The queue state was read. `synced` means after a sync on the current session.
     State { state: QueueState, version: Version, synced: bool },
     /// Proof that the incarnation's session ended: on one session, after a sync, a state naming it
     /// was read and then its znode was found absent.
-    SessionExpired { incarnation: BrokerLife },
+    SessionExpired { incarnation: BrokerIncarnation },
     /// Positive evidence that the incarnation's process is dead. Wrong evidence loses no messages.
-    ProcessDead { incarnation: BrokerLife },
+    ProcessDead { incarnation: BrokerIncarnation },
     /// This broker's fate-sharing connection to the peer is up and both hellos are done.
-    OutboundUp { peer: BrokerLife },
+    OutboundUp { peer: BrokerIncarnation },
     /// This broker's connection to the peer is down.
-    OutboundDown { peer: BrokerLife },
+    OutboundDown { peer: BrokerIncarnation },
     /// The peer's connection to this broker is down, which ends its subscriptions.
-    InboundDown { peer: BrokerLife },
+    InboundDown { peer: BrokerIncarnation },
     /// The peer is registered, but this broker keeps failing to connect to it. Repeated every
     /// [`crate::UNREACHABLE_REPORT_INTERVAL`].
-    PeerUnreachable { peer: BrokerLife },
+    PeerUnreachable { peer: BrokerIncarnation },
 
     /// A follower asks to replicate from this broker.
-    Subscribe { from: BrokerLife, subscription: Subscription },
+    Subscribe { from: BrokerIncarnation, subscription: Subscription },
     /// A follower stopped acknowledging this epoch.
-    Unsubscribe { from: BrokerLife, epoch: Epoch },
+    Unsubscribe { from: BrokerIncarnation, epoch: Epoch },
     /// A follower holds everything below `end` durably, in this epoch.
-    Durable { from: BrokerLife, epoch: Epoch, end: Offset },
+    Durable { from: BrokerIncarnation, epoch: Epoch, end: Offset },
 
     /// The leader's answer to subscription `number`: the end offset of its largest epoch not above
     /// this log's last epoch.
-    EpochEnd { from: BrokerLife, epoch: Epoch, last_epoch: Option<Epoch>, end: Offset, number: u64 },
+    EpochEnd {
+        from: BrokerIncarnation,
+        epoch: Epoch,
+        last_epoch: Option<Epoch>,
+        end: Offset,
+        number: u64,
+    },
     /// The sender does not lead in `epoch`.
-    NotLeading { from: BrokerLife, epoch: Epoch, seen: Epoch },
+    NotLeading { from: BrokerIncarnation, epoch: Epoch, seen: Epoch },
     /// This log ends below the leader's log start, so it needs a snapshot.
-    SnapshotNeeded { from: BrokerLife, epoch: Epoch },
+    SnapshotNeeded { from: BrokerIncarnation, epoch: Epoch },
     /// A snapshot replaced this log, which now ends at `at` and is fully durable.
     SnapshotInstalled { at: Offset, epochs: Vec<(Epoch, Offset)> },
     /// Fetching a snapshot failed. The replica subscribes again.
     SnapshotFailed { epoch: Epoch },
     /// The leader's high watermark.
-    Committed { from: BrokerLife, epoch: Epoch, high_watermark: Offset },
+    Committed { from: BrokerIncarnation, epoch: Epoch, high_watermark: Offset },
 
     /// Another replica wants a new leader, and asked where this log ends. Only for requests on a
     /// connection that the sender dialed, because it would need one to follow this broker.
-    PositionRequested { from: BrokerLife },
+    PositionRequested { from: BrokerIncarnation },
     /// Where another member's log ends.
-    Position { from: BrokerLife, position: Position },
+    Position { from: BrokerIncarnation, position: Position },
     /// Another broker has no replica that can report a position, permanently or because it is
     /// starting.
-    NoPosition { from: BrokerLife, without: NoPosition },
+    NoPosition { from: BrokerIncarnation, without: NoPosition },
 
     /// The leader's own appends reached `end`. Not used for replicated batches.
     Appended { end: Offset },
@@ -100,7 +106,7 @@ pub enum Event {
     /// [`crate::Replica::is_last_replica`] shows that another replica is available.
     LogCorrupt,
     /// Everything below `at` was streamed to this follower, and the next batch cannot be read.
-    StreamBlocked { to: BrokerLife, at: Offset },
+    StreamBlocked { to: BrokerIncarnation, at: Offset },
     /// The local log is corrupt or superseded: discard it and rebuild the replica from a snapshot,
     /// under the new id `store`. The shard keeps the old log until the snapshot is installed.
     LogLost { store: StoreId, why: String },
@@ -112,7 +118,7 @@ pub enum Event {
 
 impl Event {
     /// The incarnation that sent this event, which proves that it is alive.
-    pub(crate) fn sender(&self) -> Option<BrokerLife> {
+    pub(crate) fn sender(&self) -> Option<BrokerIncarnation> {
         match self {
             Event::OutboundUp { peer } => Some(*peer),
             Event::Subscribe { from, .. }
@@ -180,31 +186,31 @@ pub enum Effect {
     Cas { version: Version, state: QueueState },
 
     /// Ask this leader to stream to this log.
-    Subscribe { leader: BrokerLife, subscription: Subscription },
+    Subscribe { leader: BrokerIncarnation, subscription: Subscription },
     /// Tell the leader that this broker no longer acknowledges `epoch`. Must be sent on the same
     /// connection as lease grants, before any later grant.
-    Unsubscribe { leader: BrokerLife, epoch: Epoch },
+    Unsubscribe { leader: BrokerIncarnation, epoch: Epoch },
     /// Report the local durable offset to the leader.
-    ReportDurable { leader: BrokerLife, epoch: Epoch, end: Offset },
+    ReportDurable { leader: BrokerIncarnation, epoch: Epoch, end: Offset },
     /// Fetch a snapshot from the leader.
-    FetchSnapshot { leader: BrokerLife, epoch: Epoch },
+    FetchSnapshot { leader: BrokerIncarnation, epoch: Epoch },
 
     /// Answer a follower: see [`Event::EpochEnd`].
     SendEpochEnd {
-        to: BrokerLife,
+        to: BrokerIncarnation,
         epoch: Epoch,
         last_epoch: Option<Epoch>,
         end: Offset,
         number: u64,
     },
     /// Tell a follower that this broker does not lead in `epoch`.
-    SendNotLeading { to: BrokerLife, epoch: Epoch, seen: Epoch },
+    SendNotLeading { to: BrokerIncarnation, epoch: Epoch, seen: Epoch },
     /// Tell a follower that its log ends below the retained log.
-    SendSnapshotNeeded { to: BrokerLife, epoch: Epoch },
+    SendSnapshotNeeded { to: BrokerIncarnation, epoch: Epoch },
     /// Stream the log to this follower, starting at `from`.
-    Stream { to: BrokerLife, from: Offset },
+    Stream { to: BrokerIncarnation, from: Offset },
     /// Stop streaming to this follower.
-    StopStream { to: BrokerLife },
+    StopStream { to: BrokerIncarnation },
     /// Ask these brokers where their logs end.
     RequestPositions { brokers: Vec<BrokerId> },
 

@@ -7,7 +7,7 @@
 
 use std::time::Instant;
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset};
 use bellwether_protocol::peer::Subscription;
 
 use crate::partition::PreVotes;
@@ -18,7 +18,7 @@ use crate::{Effect, Event, Guard, Replica, Role};
 #[derive(Debug)]
 pub(crate) struct FollowerState {
     pub epoch: Epoch,
-    pub leader: BrokerLife,
+    pub leader: BrokerIncarnation,
     pub pre_votes: PreVotes,
     /// When it began to follow. The leader had stopped granting leases to its predecessor by then.
     pub since: Instant,
@@ -69,7 +69,7 @@ pub enum Admit {
 impl Replica {
     /// The followed leader and its epoch, if any.
     #[must_use]
-    pub fn followed_leader(&self) -> Option<(BrokerLife, Epoch)> {
+    pub fn followed_leader(&self) -> Option<(BrokerIncarnation, Epoch)> {
         match &self.role {
             Role::Follower(following) => Some((following.leader, following.epoch)),
             _ => None,
@@ -79,7 +79,7 @@ impl Replica {
     /// The followed leader and its epoch, if this log may serve a stream's readers: it is verified,
     /// intact, in the ISR and being replicated, so its committed part is the leader's (guarantee G4).
     #[must_use]
-    pub fn readable_under(&self) -> Option<(BrokerLife, Epoch)> {
+    pub fn readable_under(&self) -> Option<(BrokerIncarnation, Epoch)> {
         let Role::Follower(following) = &self.role else { return None };
         let (state, _) = self.state()?;
         let is_readable = self.is_verified
@@ -144,7 +144,13 @@ impl Replica {
     }
 
     /// Decides whether batches starting at `base`, streamed by `from` in `epoch`, may be appended.
-    pub fn admit(&mut self, now: Instant, from: BrokerLife, epoch: Epoch, base: Offset) -> Admit {
+    pub fn admit(
+        &mut self,
+        now: Instant,
+        from: BrokerIncarnation,
+        epoch: Epoch,
+        base: Offset,
+    ) -> Admit {
         let end = self.log.end;
         match &self.role {
             Role::Follower(f)
@@ -183,7 +189,7 @@ impl Replica {
     pub(crate) fn become_follower(
         &mut self,
         now: Instant,
-        leader: BrokerLife,
+        leader: BrokerIncarnation,
         epoch: Epoch,
         effects: &mut Vec<Effect>,
     ) {
@@ -241,7 +247,7 @@ impl Replica {
         }
     }
 
-    fn phase_with(&self, from: BrokerLife, epoch: Epoch) -> Option<Phase> {
+    fn phase_with(&self, from: BrokerIncarnation, epoch: Epoch) -> Option<Phase> {
         match &self.role {
             Role::Follower(f) if f.leader == from && f.epoch == epoch => Some(f.phase),
             _ => None,
@@ -251,7 +257,7 @@ impl Replica {
     pub(crate) fn handle_outbound_up(
         &mut self,
         now: Instant,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         effects: &mut Vec<Effect>,
     ) {
         self.unreachable.retain(|(broker, _)| *broker != peer.broker);
@@ -268,7 +274,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn handle_outbound_down(&mut self, _now: Instant, peer: BrokerLife) {
+    pub(crate) fn handle_outbound_down(&mut self, _now: Instant, peer: BrokerIncarnation) {
         if let Role::Follower(f) = &mut self.role
             && f.leader == peer
             && f.phase != Phase::FetchingSnapshot
@@ -285,7 +291,7 @@ impl Replica {
     pub(crate) fn reconcile(
         &mut self,
         now: Instant,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         epoch: Epoch,
         last_epoch: Option<Epoch>,
         end: Offset,
@@ -405,7 +411,7 @@ impl Replica {
     pub(crate) fn handle_not_leading(
         &mut self,
         now: Instant,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         epoch: Epoch,
         seen: Epoch,
         effects: &mut Vec<Effect>,
@@ -421,7 +427,7 @@ impl Replica {
 
     pub(crate) fn handle_snapshot_needed(
         &mut self,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         epoch: Epoch,
         effects: &mut Vec<Effect>,
     ) {
@@ -475,7 +481,7 @@ impl Replica {
 
     pub(crate) fn handle_leader_high_watermark(
         &mut self,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         epoch: Epoch,
         high_watermark: Offset,
         effects: &mut Vec<Effect>,

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bellwether_coordinator::election::{handed_over, with_election_recorded};
 use bellwether_coordinator::records::Trigger;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Member};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Member};
 
 use crate::leader::{Handover, LeaderState, PendingCas};
 use crate::partition::is_unreachable;
@@ -168,7 +168,7 @@ impl Replica {
     }
 
     /// Chooses the next leader among the ISR members that have synced the whole log.
-    fn choose_successor(&mut self, now: Instant) -> Option<(BrokerLife, Member)> {
+    fn choose_successor(&mut self, now: Instant) -> Option<(BrokerIncarnation, Member)> {
         let Role::Leader(leading) = &self.role else { return None };
         let replicas = &self.metadata.as_ref()?.state.replicas;
         let end = self.log.end;
@@ -213,7 +213,7 @@ impl Replica {
     fn propose_handover(
         &mut self,
         now: Instant,
-        successor: BrokerLife,
+        successor: BrokerIncarnation,
         member: Member,
         effects: &mut Vec<Effect>,
     ) {

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Member, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Member, Offset};
 
 use crate::{Effect, Guard, Replica, Role};
 
@@ -11,7 +11,7 @@ impl Replica {
     pub(crate) fn handle_follower_durable(
         &mut self,
         now: Instant,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         epoch: Epoch,
         end: Offset,
         effects: &mut Vec<Effect>,

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Member, Offset};
 
 use crate::isr::{MemberHealth, triggered_guards};
 use crate::joining::JoinWait;
@@ -124,7 +124,7 @@ impl LeaderState {
 
     /// Marks an incarnation as dead. `proven` means that its session has ended, which an open
     /// connection cannot contradict. Returns `true` if the evidence was wrong.
-    pub fn mark_dead(&mut self, incarnation: BrokerLife, proven: bool) -> bool {
+    pub fn mark_dead(&mut self, incarnation: BrokerIncarnation, proven: bool) -> bool {
         let mut contradicted = false;
         for follower in &mut self.followers {
             let is_it = follower.member.broker == incarnation.broker
@@ -294,7 +294,7 @@ impl Replica {
 
     /// The incarnations whose lease grants a delivery needs. `None` if no delivery may be written.
     #[must_use]
-    pub fn lease_members(&self) -> Option<Vec<BrokerLife>> {
+    pub fn lease_members(&self) -> Option<Vec<BrokerIncarnation>> {
         let Role::Leader(leading) = &self.role else { return None };
         if !leading.serves || leading.pending.as_ref().is_some_and(|pending| pending.is_handover) {
             return None;

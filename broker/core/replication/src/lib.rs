@@ -254,7 +254,7 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{LogPoint, QueueState};
 use bellwether_log::EpochHistory;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Member, Offset, QueueId};
 use bellwether_protocol::peer::{NoPosition, Position, Subscription};
 
 pub use event::{CasOutcome, Effect, Event, Warning};
@@ -371,7 +371,7 @@ enum Role {
 pub struct Replica {
     identity: Identity,
     timing: Timing,
-    incarnation: Option<BrokerLife>,
+    incarnation: Option<BrokerIncarnation>,
     connected: bool,
     metadata: Option<VersionedState>,
     /// Whether the state was read after a sync in this incarnation. Until then the replica answers
@@ -402,9 +402,9 @@ pub struct Replica {
     /// older leader may deliver.
     deliver_from: Option<Instant>,
     /// The most recent incarnations whose sessions are proven to have ended.
-    departed: Vec<BrokerLife>,
+    departed: Vec<BrokerIncarnation>,
     /// Incarnations whose process appears dead. This is not proof: any message from one clears it.
-    suspected_dead: Vec<BrokerLife>,
+    suspected_dead: Vec<BrokerIncarnation>,
     log: LogState,
     contents: Option<LogContents>,
     /// The broker is about to stop, so the replica neither campaigns, commits nor delivers.
@@ -421,12 +421,12 @@ pub struct Replica {
     /// Brokers that this one fails to dial, each with the time of the latest report.
     unreachable: Vec<(BrokerId, Instant)>,
     /// Extra wait per election rank, because many queues lost this leader at once.
-    election_stagger: Option<(BrokerLife, Duration)>,
+    election_stagger: Option<(BrokerIncarnation, Duration)>,
     /// A pending election: when it was triggered and which positions have arrived.
     candidacy: Option<election::Candidacy>,
     /// Subscriptions that cannot be answered yet. They are answered once this broker leads their
     /// epoch.
-    deferred_subscriptions: Vec<(BrokerLife, Subscription)>,
+    deferred_subscriptions: Vec<(BrokerIncarnation, Subscription)>,
     /// The number of the last subscription. An answer to an older one may describe a log that has
     /// since changed.
     subscription_number: u64,
@@ -519,7 +519,7 @@ impl Replica {
 
     /// Records that the coordinator lists `incarnation` as live. A list that was read before it
     /// registered may have made it look departed, and this replica would depose it again and again.
-    pub fn mark_live(&mut self, incarnation: BrokerLife) {
+    pub fn mark_live(&mut self, incarnation: BrokerIncarnation) {
         self.departed.retain(|departed| *departed != incarnation);
     }
 
@@ -779,7 +779,7 @@ impl Replica {
     fn set_incarnation(
         &mut self,
         now: Instant,
-        incarnation: Option<BrokerLife>,
+        incarnation: Option<BrokerIncarnation>,
         effects: &mut Vec<Effect>,
     ) {
         if self.incarnation == incarnation {
@@ -848,7 +848,7 @@ impl Replica {
     fn handle_departure(
         &mut self,
         now: Instant,
-        incarnation: BrokerLife,
+        incarnation: BrokerIncarnation,
         proven: bool,
         effects: &mut Vec<Effect>,
     ) {
@@ -861,7 +861,7 @@ impl Replica {
         self.maybe_start_election(now, effects);
     }
 
-    fn has_departed(&self, incarnation: BrokerLife) -> bool {
+    fn has_departed(&self, incarnation: BrokerIncarnation) -> bool {
         self.departed.contains(&incarnation) || self.suspected_dead.contains(&incarnation)
     }
 
@@ -943,7 +943,7 @@ impl Replica {
     }
 }
 
-fn remember(incarnations: &mut Vec<BrokerLife>, incarnation: BrokerLife) {
+fn remember(incarnations: &mut Vec<BrokerIncarnation>, incarnation: BrokerIncarnation) {
     if !incarnations.contains(&incarnation) {
         if incarnations.len() == DEPARTED_MAX {
             incarnations.remove(0);

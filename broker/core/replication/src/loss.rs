@@ -9,7 +9,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_coordinator::recovery::{Clearance, Loss};
 use bellwether_log::LogRank;
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset};
 use bellwether_protocol::peer::Subscription;
 
 use crate::evidence::rank_at;
@@ -158,7 +158,12 @@ impl Replica {
     }
 
     /// The record of an `epoch` that `by` began at `end`.
-    fn forced(&self, (epoch, end): (Epoch, Offset), by: BrokerLife, loss: Loss) -> UncleanElection {
+    fn forced(
+        &self,
+        (epoch, end): (Epoch, Offset),
+        by: BrokerIncarnation,
+        loss: Loss,
+    ) -> UncleanElection {
         UncleanElection {
             epoch,
             by,

@@ -6,7 +6,7 @@ use std::time::Instant;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::election::was_handed_over;
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerLife, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Offset};
 
 use crate::{Effect, Guard, Replica, Role, VersionedState};
 
@@ -124,7 +124,7 @@ impl Replica {
         &mut self,
         now: Instant,
         state: &QueueState,
-        incarnation: BrokerLife,
+        incarnation: BrokerIncarnation,
         effects: &mut Vec<Effect>,
     ) {
         // This replica may have campaigned after the old leader had already handed over to it. That

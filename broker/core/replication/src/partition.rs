@@ -11,7 +11,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 
 use crate::{Effect, Guard, Replica, Role};
 
@@ -39,7 +39,7 @@ impl Replica {
     pub(crate) fn handle_peer_unreachable(
         &mut self,
         now: Instant,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         effects: &mut Vec<Effect>,
     ) {
         self.unreachable
@@ -84,7 +84,7 @@ impl Replica {
     }
 
     /// Discards the pre-votes if `sender` is the followed leader, which is then reachable.
-    pub(crate) fn clear_pre_votes_against(&mut self, sender: BrokerLife) {
+    pub(crate) fn clear_pre_votes_against(&mut self, sender: BrokerIncarnation) {
         if let Role::Follower(following) = &mut self.role
             && following.leader == sender
         {

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Member, Offset};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Member, Offset};
 
 use crate::Timing;
 
@@ -22,7 +22,7 @@ pub struct Lag {
 #[derive(Debug)]
 pub(crate) struct FollowerProgress {
     pub member: Member,
-    pub incarnation: Option<BrokerLife>,
+    pub incarnation: Option<BrokerIncarnation>,
     /// Its broker's process is provably dead, it was deposed as unreachable, or this store is gone.
     pub dead: bool,
     /// It is subscribed over an open connection.

@@ -7,7 +7,7 @@
 use std::time::Instant;
 
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerLife, Member, Offset, StoreId};
+use bellwether_protocol::ids::{BrokerIncarnation, Member, Offset, StoreId};
 
 use crate::progress::FollowerProgress;
 use crate::{Effect, Guard, LogState, Replica, Role};
@@ -79,7 +79,7 @@ impl Replica {
         self.connected && leading.followers.iter().any(is_eligible)
     }
 
-    pub(crate) fn handle_stream_blocked(&mut self, to: BrokerLife, at: Offset) {
+    pub(crate) fn handle_stream_blocked(&mut self, to: BrokerIncarnation, at: Offset) {
         let Role::Leader(leading) = &mut self.role else { return };
         if let Some(other) =
             leading.followers.iter_mut().find(|other| other.incarnation == Some(to))

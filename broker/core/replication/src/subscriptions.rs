@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Member, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Member, Offset};
 use bellwether_protocol::peer::Subscription;
 
 use crate::progress::FollowerProgress;
@@ -13,7 +13,7 @@ impl Replica {
     pub(crate) fn handle_subscribe(
         &mut self,
         now: Instant,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         subscription: Subscription,
         effects: &mut Vec<Effect>,
     ) {
@@ -44,7 +44,7 @@ impl Replica {
         }
     }
 
-    fn defer_subscription(&mut self, from: BrokerLife, subscription: Subscription) {
+    fn defer_subscription(&mut self, from: BrokerIncarnation, subscription: Subscription) {
         self.deferred_subscriptions.retain(|(incarnation, _)| incarnation.broker != from.broker);
         if self.deferred_subscriptions.len() < DEFERRED_SUBSCRIPTIONS_MAX {
             self.deferred_subscriptions.push((from, subscription));
@@ -113,7 +113,7 @@ impl Replica {
     fn answer_subscription(
         &mut self,
         now: Instant,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         subscription: Subscription,
         effects: &mut Vec<Effect>,
     ) {
@@ -180,7 +180,7 @@ impl Replica {
     pub(crate) fn handle_unsubscribe(
         &mut self,
         now: Instant,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         epoch: Epoch,
         effects: &mut Vec<Effect>,
     ) {
@@ -206,7 +206,7 @@ impl Replica {
     pub(crate) fn handle_inbound_down(
         &mut self,
         now: Instant,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         effects: &mut Vec<Effect>,
     ) {
         self.deferred_subscriptions.retain(|(incarnation, _)| *incarnation != peer);

@@ -25,7 +25,7 @@ use bellwether_coordinator::records::{
     Committed, LeaderHistory, QueueState, Trigger, UncleanElection,
 };
 use bellwether_coordinator::recovery::{Clearance, Loss};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Member, Offset};
 use bellwether_protocol::peer::{NoPosition, Position};
 
 use crate::election::CandidateState;
@@ -49,7 +49,7 @@ pub struct ForceRequest {
     pub given_up: Vec<Member>,
     /// The live incarnations of those members' brokers. Each must reply that its replica is gone or
     /// unusable.
-    pub must_reply: Vec<BrokerLife>,
+    pub must_reply: Vec<BrokerIncarnation>,
     /// The number of confirmed messages known to be lost.
     pub lost: u64,
     /// Whether more messages may be lost.
@@ -74,10 +74,10 @@ pub enum ForceError {
          permanently",
         .0.broker
     )]
-    NoReply(BrokerLife),
+    NoReply(BrokerIncarnation),
     /// The leader is alive.
     #[error("its leader, broker {}, is alive", .0.broker)]
-    LeaderAlive(BrokerLife),
+    LeaderAlive(BrokerIncarnation),
     /// There is nothing to recover.
     #[error("{why}: there is nothing to recover")]
     NotNeeded { why: String },
@@ -93,7 +93,7 @@ pub(crate) struct PendingForce {
     since: Instant,
     /// A missing reply is not consent: a live member that is frozen or still loading its metadata
     /// may hold everything (guarantee G1).
-    awaiting_reply: Vec<BrokerLife>,
+    awaiting_reply: Vec<BrokerIncarnation>,
 }
 
 impl Replica {
@@ -176,7 +176,7 @@ impl Replica {
     pub(crate) fn force_handle_position(
         &mut self,
         now: Instant,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         position: &Position,
         effects: &mut Vec<Effect>,
     ) {
@@ -196,7 +196,7 @@ impl Replica {
     pub(crate) fn handle_no_position(
         &mut self,
         now: Instant,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         without: NoPosition,
         effects: &mut Vec<Effect>,
     ) {
@@ -207,7 +207,12 @@ impl Replica {
 
     /// Only the exact incarnation counts: a delayed reply from an earlier one proves nothing about
     /// it.
-    fn force_handle_reply(&mut self, now: Instant, from: BrokerLife, effects: &mut Vec<Effect>) {
+    fn force_handle_reply(
+        &mut self,
+        now: Instant,
+        from: BrokerIncarnation,
+        effects: &mut Vec<Effect>,
+    ) {
         if let Some(forcing) = &mut self.pending_force {
             forcing.awaiting_reply.retain(|incarnation| *incarnation != from);
         }
@@ -383,7 +388,7 @@ impl Replica {
     fn tainted_history(
         &self,
         state: &QueueState,
-        incarnation: BrokerLife,
+        incarnation: BrokerIncarnation,
         request: &ForceRequest,
         loss: Loss,
     ) -> LeaderHistory {

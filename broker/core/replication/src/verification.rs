@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_coordinator::recovery::{Answer, Clearance, Loss, Wait};
-use bellwether_protocol::client::CopyStatus;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Member};
+use bellwether_protocol::client::ReplicaDetail;
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Member};
 use bellwether_protocol::peer::Position;
 
 use crate::rebuild::LogHealth;
@@ -132,7 +132,7 @@ impl Replica {
     /// Why this unverified member does not campaign or serve yet, for operators.
     #[must_use]
     pub fn verification_wait(&self) -> Option<String> {
-        let unverified = CopyStatus::UNVERIFIED;
+        let unverified = ReplicaDetail::UNVERIFIED;
         if matches!(&self.role, Role::Leader(leading) if leading.is_sole_survivor()) {
             return Some(format!(
                 "{unverified} since a restart, and it leads as the sole survivor"
@@ -262,7 +262,7 @@ impl Replica {
 
     /// Asks `from` for its position if that is still awaited. A member that has asked for this
     /// replica's position has just become able to report its own.
-    pub(crate) fn ask_in_return(&mut self, from: BrokerLife, effects: &mut Vec<Effect>) {
+    pub(crate) fn ask_in_return(&mut self, from: BrokerIncarnation, effects: &mut Vec<Effect>) {
         let Some(seen) = &self.metadata else { return };
         let is_member = seen.state.isr.iter().any(|member| member.broker == from.broker);
         if is_member && self.awaits_reply_of(from.broker) {

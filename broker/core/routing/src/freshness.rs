@@ -18,7 +18,7 @@ mod tests;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{BrokerRole, PeerReport};
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use peers::Peers;
 pub use peers::{DECLARATION_WAIT_MAX, Declaration, SILENT_PEER_WAIT};
 
@@ -58,7 +58,7 @@ pub struct Freshness {
     /// The last tick at which it has, outside a hold.
     current_at: Instant,
     /// The last incarnation under which it has.
-    identity: Option<BrokerLife>,
+    identity: Option<BrokerIncarnation>,
     /// While this broker is left behind, when a serving peer last answered.
     left_behind: Option<Instant>,
     peers: Peers,
@@ -68,14 +68,14 @@ pub struct Freshness {
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     /// The other brokers that the cache lists as registered.
-    pub peers: Vec<BrokerLife>,
+    pub peers: Vec<BrokerIncarnation>,
     /// Data has arrived from a peer since the last tick.
     pub has_heard_peer: bool,
     /// A publish has been held since the last tick.
     pub has_held_publish: bool,
     /// The cache has been loaded at least once.
     pub has_started: bool,
-    pub incarnation: Option<BrokerLife>,
+    pub incarnation: Option<BrokerIncarnation>,
     pub session: SessionState,
     pub session_timeout: Duration,
 }
@@ -97,9 +97,9 @@ pub enum Effect {
     /// Catch up with the coordinator, and then call [`Freshness::on_caught_up`].
     CatchUp,
     /// Ask a peer for its report, and pass that to [`Freshness::on_report`].
-    AskPeer(BrokerLife),
+    AskPeer(BrokerIncarnation),
     /// Have a peer catch up, and then call [`Freshness::on_peer_caught_up`].
-    CatchUpPeer(BrokerLife),
+    CatchUpPeer(BrokerIncarnation),
 }
 
 #[derive(Debug)]
@@ -108,7 +108,7 @@ struct Hold {
     began: Instant,
     ends_at: Instant,
     /// The peers that have yet to show that they have not skipped this broker.
-    awaited: Vec<BrokerLife>,
+    awaited: Vec<BrokerIncarnation>,
 }
 
 impl Freshness {
@@ -154,7 +154,7 @@ impl Freshness {
     /// The incarnation about which this broker asks its peers. They have skipped no new one, but
     /// that shows nothing before it has read the tree.
     #[must_use]
-    pub fn identity(&self) -> Option<BrokerLife> {
+    pub fn identity(&self) -> Option<BrokerIncarnation> {
         self.identity
     }
 
@@ -185,7 +185,7 @@ impl Freshness {
     pub fn on_report(
         &mut self,
         now: Instant,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         asked_at: Instant,
         report: PeerReport,
     ) {
@@ -231,7 +231,7 @@ impl Freshness {
     pub fn report_to(
         &mut self,
         now: Instant,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         role: BrokerRole,
         is_registered: bool,
     ) -> PeerReport {
@@ -260,23 +260,28 @@ impl Freshness {
     pub fn begin(
         &mut self,
         declaration: Declaration,
-        registered: Vec<BrokerLife>,
-    ) -> Vec<BrokerLife> {
+        registered: Vec<BrokerIncarnation>,
+    ) -> Vec<BrokerIncarnation> {
         self.peers.begin(declaration, registered)
     }
 
     /// Whether `declaration` goes on waiting for `peer`, which has not confirmed it.
-    pub fn waits_for(&mut self, now: Instant, peer: BrokerLife, declaration: Declaration) -> bool {
+    pub fn waits_for(
+        &mut self,
+        now: Instant,
+        peer: BrokerIncarnation,
+        declaration: Declaration,
+    ) -> bool {
         self.peers.waits_for(now, peer, declaration)
     }
 
     /// A declaration is answered without `peer`, which seems to be dead.
-    pub fn on_peer_dead(&mut self, now: Instant, peer: BrokerLife) {
+    pub fn on_peer_dead(&mut self, now: Instant, peer: BrokerIncarnation) {
         self.peers.skip(now, peer);
     }
 
     /// `peer` has all that the coordinator had committed at `asked_at`.
-    pub fn on_peer_caught_up(&mut self, peer: BrokerLife, asked_at: Instant) {
+    pub fn on_peer_caught_up(&mut self, peer: BrokerIncarnation, asked_at: Instant) {
         self.peers.on_caught_up(peer, asked_at);
     }
 

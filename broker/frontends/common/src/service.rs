@@ -11,7 +11,7 @@ use bellwether_cluster::config::{Limits, PortProtocol};
 use bellwether_cluster::metadata::{Catalog, Declarations};
 use bellwether_cluster::relay::Relay;
 use bellwether_cluster::stats::{ClientCounts, Registry};
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
@@ -81,7 +81,7 @@ pub struct Service {
     /// Cancelled while the broker is stopping or isolated.
     closing: Mutex<CancellationToken>,
     /// The brokers that reach the coordinator, but that this broker cannot reach.
-    partitioned: ArcSwap<Vec<BrokerLife>>,
+    partitioned: ArcSwap<Vec<BrokerIncarnation>>,
     connections: TaskTracker,
     /// The task that publishes events, and what stops it.
     event_publisher: (TaskTracker, CancellationToken),
@@ -127,7 +127,7 @@ impl Service {
     pub async fn watch_isolation(
         self: Arc<Self>,
         has_peers: impl Fn() -> bool,
-        partitioned: impl Fn() -> Vec<BrokerLife>,
+        partitioned: impl Fn() -> Vec<BrokerIncarnation>,
     ) {
         let mut isolated_checks = 0;
         loop {

@@ -22,7 +22,7 @@ use bellwether_cluster::stats::{Statistics, UiSessions};
 use bellwether_identity::is_token;
 use bellwether_protocol::client::LoginStart;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Incarnation};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ClusterId, Incarnation};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_shard::telemetry::metrics::Metrics;
 pub use listener::serve;
@@ -247,7 +247,7 @@ impl Gateway {
         let (to, link_is_secured) = match record {
             // The pipe to this broker works in any incarnation, and while it is unregistered.
             _ if broker == self.broker() => {
-                (BrokerLife { broker, incarnation: Incarnation(0) }, true)
+                (BrokerIncarnation { broker, incarnation: Incarnation(0) }, true)
             }
             Some(record) => (record.incarnation, record.peer_tls),
             None => return Err(io::Error::other("the broker is not live")),

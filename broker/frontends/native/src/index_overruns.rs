@@ -1,6 +1,6 @@
 //! Lists this broker's replicas that overrun their share of the memory for queue indexes.
 
-use bellwether_protocol::client::Troubled;
+use bellwether_protocol::client::AffectedQueues;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::statistics::StatisticsQuery;
@@ -13,9 +13,9 @@ use super::shard_requests::SHARD_REPLY_TIMEOUT;
 /// The most names in one response.
 const NAMES_MAX: u32 = 1_000;
 
-pub(super) async fn list(service: &Service, limit: u32) -> Result<Troubled, ErrorBody> {
+pub(super) async fn list(service: &Service, limit: u32) -> Result<AffectedQueues, ErrorBody> {
     if !service.metrics.memory.is_full(Pool::Queues) {
-        return Ok(Troubled::default());
+        return Ok(AffectedQueues::default());
     }
     let mut first = Vec::new();
     for shard in 0..service.shards.shards() {
@@ -30,5 +30,5 @@ pub(super) async fn list(service: &Service, limit: u32) -> Result<Troubled, Erro
     let count = first.len() as u64;
     first.sort_unstable();
     first.truncate(limit.min(NAMES_MAX) as usize);
-    Ok(Troubled { count, first })
+    Ok(AffectedQueues { count, first })
 }

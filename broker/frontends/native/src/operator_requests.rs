@@ -4,7 +4,7 @@
 use bellwether_admission::retyped_built_ins;
 use bellwether_log::{Batch, Record};
 use bellwether_protocol::client::{
-    Attention, CopyRole, CopyStatus, ReplicaStatus, Request, Response,
+    HealthReport, ReplicaDetail, ReplicaRole, ReplicaStatus, Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
@@ -102,7 +102,7 @@ async fn replica_status(
     name: &QueueName,
     count: bool,
     below: Option<Offset>,
-) -> Result<Option<CopyStatus>, ErrorBody> {
+) -> Result<Option<ReplicaDetail>, ErrorBody> {
     let Some(queue) = service.catalog.queue_named(host, name) else {
         // The catalog returns the appropriate error if the queue is missing or its existence is
         // uncertain.
@@ -116,7 +116,7 @@ async fn replica_status(
     else {
         return Ok(None);
     };
-    let is_read = !matches!(status.role, CopyRole::Stopped | CopyRole::Fetches);
+    let is_read = !matches!(status.role, ReplicaRole::Stopped | ReplicaRole::Fetches);
     // The applied part of the log has only a total count, so an offset inside it cannot be
     // answered.
     let below = below.filter(|below| applied <= *below);
@@ -189,7 +189,7 @@ async fn count_tail(
     Ok(tail)
 }
 
-async fn attention(service: &Service, limit: u32) -> Result<Attention, ErrorBody> {
+async fn attention(service: &Service, limit: u32) -> Result<HealthReport, ErrorBody> {
     let mut attention = service.catalog.health_issues(limit);
     let metrics = &service.metrics;
     let is_set = |gauge: &Gauge| gauge.get() > 0;
@@ -262,7 +262,7 @@ mod tests {
             });
             Batch::encode(queue, Epoch(1), Offset(base), &record)
         };
-        let leader = bellwether_protocol::ids::BrokerLife {
+        let leader = bellwether_protocol::ids::BrokerIncarnation {
             broker: bellwether_protocol::ids::BrokerId(1),
             incarnation: bellwether_protocol::ids::Incarnation(1),
         };

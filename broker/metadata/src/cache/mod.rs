@@ -44,7 +44,7 @@ use std::time::Instant;
 use arc_swap::ArcSwap;
 use bellwether_config::BrokerConfig;
 use bellwether_coordinator::coordinator::Coordinator;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ClusterId, QueueId, StoreId};
 use bellwether_shard::publish::{PeerPort, ShardPort};
 use bellwether_shard::routing_gate::RoutingGate;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -245,8 +245,9 @@ impl Catalog {
     #[must_use]
     pub fn reaches_most_brokers(&self) -> bool {
         let live: Vec<_> = self.tree().brokers.keys().copied().collect();
-        let is_reached =
-            |one: &&BrokerLife| one.broker == self.me() || self.shared.peers.is_connected(**one);
+        let is_reached = |one: &&BrokerIncarnation| {
+            one.broker == self.me() || self.shared.peers.is_connected(**one)
+        };
         2 * live.iter().filter(is_reached).count() > live.len()
     }
 
@@ -298,7 +299,7 @@ impl Catalog {
 
     /// This broker's incarnation, while it has a coordinator session.
     #[must_use]
-    pub fn incarnation(&self) -> Option<BrokerLife> {
+    pub fn incarnation(&self) -> Option<BrokerIncarnation> {
         self.shared.incarnations.borrow().as_ref().map(|incarnation| incarnation.id)
     }
 

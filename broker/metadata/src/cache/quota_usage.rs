@@ -1,7 +1,7 @@
 //! Quota usage: the cached queues, exchanges and bindings, counted against their limits.
 
 use bellwether_config::Quotas;
-use bellwether_protocol::client::{Component, Number, NumberOf, limit};
+use bellwether_protocol::client::{Component, QuotaKind, QuotaUsage, limit};
 use bellwether_protocol::names::VirtualHost;
 
 use super::Catalog;
@@ -20,7 +20,7 @@ impl Catalog {
     /// Usage and limit of each cluster-wide quota, according to this broker's cache. Excludes
     /// per-queue quotas.
     #[must_use]
-    pub fn quota_usage(&self) -> Vec<Number> {
+    pub fn quota_usage(&self) -> Vec<QuotaUsage> {
         let mut all = self.usage_for(ObjectKind::Queue);
         all.extend(self.usage_for(ObjectKind::Exchange));
         all.extend(self.usage_for(ObjectKind::Binding));
@@ -36,9 +36,9 @@ impl Catalog {
     }
 
     /// The usage of a virtual host's `max-queues`, if it is set.
-    pub(crate) fn queues_of(&self, host: &VirtualHost) -> Option<Number> {
+    pub(crate) fn queues_of(&self, host: &VirtualHost) -> Option<QuotaUsage> {
         let most = self.virtual_host_limit(host, limit::QUEUES)?;
-        Some(Number { of: NumberOf::Queues, used: self.queue_count(host), most })
+        Some(QuotaUsage { of: QuotaKind::Queues, used: self.queue_count(host), most })
     }
 
     /// The queues of a virtual host, including the broker's own.
@@ -65,25 +65,25 @@ impl Catalog {
     }
 
     /// The quotas that a declaration of this kind counts against.
-    pub(crate) fn usage_for(&self, what: ObjectKind) -> Vec<Number> {
+    pub(crate) fn usage_for(&self, what: ObjectKind) -> Vec<QuotaUsage> {
         let (quotas, tree) = (self.quotas(), self.shared.tree());
         let number =
-            |of, used: usize, most: usize| Number { of, used: used as u64, most: most as u64 };
+            |of, used: usize, most: usize| QuotaUsage { of, used: used as u64, most: most as u64 };
         match what {
             ObjectKind::Queue => vec![
-                number(NumberOf::Queues, tree.queues.len(), quotas.queues_max),
+                number(QuotaKind::Queues, tree.queues.len(), quotas.queues_max),
                 // Every queue eventually leaves a tombstone, so the tombstone quota also blocks new
                 // queues.
-                number(NumberOf::DeletedQueues, tree.tombstones.len(), quotas.deleted_queues_max),
+                number(QuotaKind::DeletedQueues, tree.tombstones.len(), quotas.deleted_queues_max),
             ],
             ObjectKind::EphemeralQueue => {
-                vec![number(NumberOf::Queues, tree.queues.len(), quotas.queues_max)]
+                vec![number(QuotaKind::Queues, tree.queues.len(), quotas.queues_max)]
             }
             ObjectKind::Exchange => {
-                vec![number(NumberOf::Exchanges, tree.exchanges.len(), quotas.exchanges_max)]
+                vec![number(QuotaKind::Exchanges, tree.exchanges.len(), quotas.exchanges_max)]
             }
             ObjectKind::Binding => {
-                vec![number(NumberOf::Bindings, tree.bindings_count(), quotas.bindings_max)]
+                vec![number(QuotaKind::Bindings, tree.bindings_count(), quotas.bindings_max)]
             }
         }
     }

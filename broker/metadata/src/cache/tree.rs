@@ -15,7 +15,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_protocol::client::{Destination, Drain, VirtualHostOptions};
 use bellwether_protocol::delayed_exchange::delay_queue_of;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Member, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, PolicyName, QueueName, VirtualHost};
 use bellwether_routing::RoutingTable;
 use bellwether_shard::names::{QueueKind, reply};
@@ -104,10 +104,10 @@ pub(crate) struct Tree {
     auto_delete: BTreeSet<(VirtualHost, ExchangeName)>,
     /// The pages whose bindings are in `routing`, and the destination with which they were added.
     bound: HashMap<QueueId, (VirtualHost, Destination)>,
-    pub brokers: BTreeMap<BrokerLife, Arc<BrokerRecord>>,
+    pub brokers: BTreeMap<BrokerIncarnation, Arc<BrokerRecord>>,
     /// The incarnation of each broker that entered `brokers` last. Incarnation numbers are random,
     /// so only this order tells which of two is newer.
-    newest: HashMap<BrokerId, BrokerLife>,
+    newest: HashMap<BrokerId, BrokerIncarnation>,
     /// The client address that each broker last registered, which outlives its registration.
     pub last_addresses: HashMap<BrokerId, String>,
     /// The rack that each broker last registered, likewise.
@@ -131,7 +131,7 @@ pub(crate) struct Tree {
     /// What each broker has recorded of its set-aside files. Brokers with none have no entry.
     pub set_aside: BTreeMap<BrokerId, SetAsideCounts>,
     /// The incarnation that holds `/controller`.
-    pub controller: Option<BrokerLife>,
+    pub controller: Option<BrokerIncarnation>,
     pub format: ClusterFormat,
     pub users: UserEntries,
     pub policies: Policies,
@@ -321,7 +321,7 @@ impl Tree {
 
     fn apply_broker(
         &mut self,
-        incarnation: BrokerLife,
+        incarnation: BrokerIncarnation,
         record: Option<BrokerRecord>,
         changes: &mut Changes,
     ) {

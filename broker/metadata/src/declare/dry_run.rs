@@ -4,7 +4,7 @@ use bellwether_coordinator::records::{
     AmqpDeclaration, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_POLICIES,
 };
 use bellwether_protocol::client::{
-    Binding, ExchangeOptions, Lifetime, Number, NumberOf, Policy, QueueOptions,
+    Binding, ExchangeOptions, Lifetime, Policy, QueueOptions, QuotaKind, QuotaUsage,
 };
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
@@ -67,13 +67,13 @@ impl Declarations {
 
     /// Checks a binding whose ends need not exist. Returns the limit on the bindings of one
     /// destination, with a usage of 0.
-    pub fn dry_run_binding(&self, binding: &Binding) -> Result<Number, ErrorBody> {
+    pub fn dry_run_binding(&self, binding: &Binding) -> Result<QuotaUsage, ErrorBody> {
         bindings::check_ends(binding)?;
         if let Some((level, what)) = bindings::feature_level(binding) {
             self.catalog.check_live_feature_level(level, what)?;
         }
         let most = self.catalog.quotas().bindings_per_queue_max as u64;
-        Ok(Number { of: NumberOf::BindingsOfQueue, used: 0, most })
+        Ok(QuotaUsage { of: QuotaKind::BindingsOfQueue, used: 0, most })
     }
 
     /// Checks a policy.

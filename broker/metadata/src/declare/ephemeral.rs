@@ -17,7 +17,7 @@ use bellwether_coordinator::coordinator::{Conflict, Coordinator, ReadError, Writ
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{BindingsRecord, QueueDefinition};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::QueueName;
 use bellwether_shard::names::{QueueKind, ephemeral};
 use tokio::time::Instant;
@@ -294,7 +294,7 @@ impl Declarations {
     /// Waits until the owner's session is connected. `None` once that session has ended.
     pub(super) async fn connected_session_of(
         &self,
-        owner: Option<BrokerLife>,
+        owner: Option<BrokerIncarnation>,
     ) -> Option<Arc<dyn Coordinator>> {
         let is_owner = |now: &&IncarnationSession| Some(now.id) == owner;
         let mut incarnations = self.catalog.incarnations().clone();
@@ -307,7 +307,7 @@ impl Declarations {
 
 /// The definition of an ephemeral queue with the name and options of `wanted`.
 pub(super) fn owned_by(
-    owner: BrokerLife,
+    owner: BrokerIncarnation,
     queue: QueueId,
     wanted: &QueueDefinition,
 ) -> Arc<QueueDefinition> {

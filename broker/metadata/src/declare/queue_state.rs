@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_replication::CasOutcome;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::ports::QueueStateStore;
@@ -15,7 +15,7 @@ use super::Declarations;
 impl QueueStateStore for Declarations {
     async fn cas(
         &self,
-        incarnation: BrokerLife,
+        incarnation: BrokerIncarnation,
         queue: QueueId,
         version: Version,
         state: QueueState,

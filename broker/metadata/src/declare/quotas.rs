@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bellwether_protocol::client::{Destination, Number, NumberOf, limit};
+use bellwether_protocol::client::{Destination, QuotaKind, QuotaUsage, limit};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -124,7 +124,7 @@ impl Declarations {
         }
         let in_flight = self.state.declarations_in_flight.of_host(host);
         let usage = || Vec::from_iter(self.catalog.queues_of(host));
-        let refusal = |number: Number| {
+        let refusal = |number: QuotaUsage| {
             self.state.refused_by_quota.increment();
             let text = format!(
                 "queue limit in vhost '{host}' ({}) is reached; delete unused queues, or have an \
@@ -143,8 +143,8 @@ impl Declarations {
     async fn reserve(
         &self,
         in_flight: &Arc<InFlight>,
-        usage: impl Fn() -> Vec<Number>,
-        refusal: impl FnOnce(Number) -> ErrorBody,
+        usage: impl Fn() -> Vec<QuotaUsage>,
+        refusal: impl FnOnce(QuotaUsage) -> ErrorBody,
         deadline: Instant,
     ) -> Result<QuotaReservation, ErrorBody> {
         let count = in_flight.count.load(Ordering::Acquire);
@@ -190,11 +190,11 @@ impl Declarations {
         Err(ErrorBody::not_done(ErrorCode::LimitReached, text))
     }
 
-    fn quota_exceeded(&self, number: &Number) -> ErrorBody {
+    fn quota_exceeded(&self, number: &QuotaUsage) -> ErrorBody {
         self.state.refused_by_quota.increment();
-        let Number { of, used, most } = number;
+        let QuotaUsage { of, used, most } = number;
         let text = match of {
-            NumberOf::DeletedQueues => {
+            QuotaKind::DeletedQueues => {
                 let tree = self.catalog.tree();
                 let mut waited =
                     tree.pending_tombstone_acks().into_iter().map(|(broker, _)| broker);
@@ -222,7 +222,7 @@ impl Declarations {
 
 /// Whether usage plus this broker's in-flight declarations leaves 10% of the limit for other
 /// brokers.
-fn is_far_from_limit(number: &Number, in_flight: usize) -> bool {
+fn is_far_from_limit(number: &QuotaUsage, in_flight: usize) -> bool {
     let most = usize::try_from(number.most).unwrap_or(usize::MAX);
     let used = usize::try_from(number.used).unwrap_or(usize::MAX);
     most > EXACT_COUNT_MAX && used.saturating_add(in_flight) < most / 10 * 9

@@ -6,7 +6,7 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::QueueState;
 use bellwether_protocol::client::{QueueSummary, Recover};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, Epoch, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_replication::{ForceError, ForceRequest};
 use bellwether_shard::shard::input::{ForceLeaderRequest, ShardInput};
@@ -81,7 +81,7 @@ impl Declarations {
         deadline: Instant,
     ) -> Result<Box<QueueState>, ErrorBody> {
         let me = self.catalog.me();
-        let given_up = |incarnation: &BrokerLife| {
+        let given_up = |incarnation: &BrokerIncarnation| {
             asked.given_up.iter().any(|m| m.broker == incarnation.broker)
         };
         let incarnations = read

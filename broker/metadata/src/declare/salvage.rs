@@ -10,7 +10,7 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{LeaderHistory, QueueState, UncleanElection};
 use bellwether_protocol::client::SalvageReport;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, Member, Offset, OffsetRange, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, Member, Offset, OffsetRange, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use tokio::time::Instant;
 
@@ -26,7 +26,7 @@ impl Declarations {
         &self,
         host: &VirtualHost,
         name: &QueueName,
-    ) -> Result<(QueueId, QueueState, Vec<BrokerLife>), ErrorBody> {
+    ) -> Result<(QueueId, QueueState, Vec<BrokerIncarnation>), ErrorBody> {
         let id = self.catalog.resolve_queue(host, name)?;
         let read = self.catalog.read_state(id, Instant::now() + REQUEST_TIMEOUT).await?;
         let read = read.ok_or_else(|| no_such_queue(host, name))?;
@@ -76,8 +76,8 @@ impl Declarations {
 }
 
 /// Whether nobody has led since the logs were read, and no in-sync replica has returned (G1).
-fn is_still_needed(state: &QueueState, live: &[BrokerLife], report: &SalvageReport) -> bool {
-    let has_returned = |broker: &BrokerLife| {
+fn is_still_needed(state: &QueueState, live: &[BrokerIncarnation], report: &SalvageReport) -> bool {
+    let has_returned = |broker: &BrokerIncarnation| {
         state.isr.iter().any(|member| member.broker == broker.broker)
             && !report.sources.contains(&broker.broker)
     };
@@ -88,7 +88,7 @@ fn is_still_needed(state: &QueueState, live: &[BrokerLife], report: &SalvageRepo
 
 fn salvaged(
     state: &QueueState,
-    (by, member): (BrokerLife, Member),
+    (by, member): (BrokerIncarnation, Member),
     end: Offset,
     report: &SalvageReport,
 ) -> QueueState {

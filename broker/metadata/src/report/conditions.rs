@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
-use bellwether_protocol::client::Troubled;
+use bellwether_protocol::client::AffectedQueues;
 use bellwether_protocol::client::stats::{BrokerCondition, BrokerConditions, OpenPort};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerId, QueueId};
@@ -108,8 +108,8 @@ pub(super) fn live_records(tree: &Tree) -> BTreeMap<BrokerId, &BrokerRecord> {
 }
 
 /// Counts the queues that confirm with fewer replicas than requested, and names the first `limit`.
-fn lowered_min_isr(tree: &Tree, limit: usize) -> Troubled {
-    let mut lowered = Troubled::default();
+fn lowered_min_isr(tree: &Tree, limit: usize) -> AffectedQueues {
+    let mut lowered = AffectedQueues::default();
     for (definition, state) in queues_by_name(tree) {
         let requested = tree.min_isr_target(definition, state);
         // A queue that never had that many replicas is only under-replicated.
@@ -121,19 +121,19 @@ fn lowered_min_isr(tree: &Tree, limit: usize) -> Troubled {
 }
 
 /// Counts the paused ones among all queues or `only` that one, and names the first `limit`.
-fn paused_queues(tree: &Tree, only: Option<QueueId>, limit: usize) -> Troubled {
+fn paused_queues(tree: &Tree, only: Option<QueueId>, limit: usize) -> AffectedQueues {
     let examined: Vec<&QueueDefinition> = match only {
         Some(id) => Vec::from_iter(tree.queue(id).map(|(definition, ..)| &**definition)),
         None => queues_by_name(tree).map(|(definition, _)| definition).collect(),
     };
-    let mut paused = Troubled::default();
+    let mut paused = AffectedQueues::default();
     for definition in examined.into_iter().filter(|definition| definition.paused) {
         add_queue(&mut paused, definition, limit);
     }
     paused
 }
 
-pub(super) fn add_queue(queues: &mut Troubled, definition: &QueueDefinition, limit: usize) {
+pub(super) fn add_queue(queues: &mut AffectedQueues, definition: &QueueDefinition, limit: usize) {
     queues.count += 1;
     if queues.first.len() < limit {
         queues.first.push((definition.virtual_host.clone(), definition.name.clone()));

@@ -7,11 +7,11 @@ use bellwether_coordinator::coordinator::{Coordinator, Version};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{Election, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
-    Attention, CommittedNote, ElectionReport, LiveBroker, QueueCondition, Resigned, TaintCleared,
-    TaintNote,
+    CommittedNote, ElectionReport, HealthReport, LiveBroker, QueueCondition, Resigned,
+    TaintCleared, TaintNote,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_shard::names::QueueKind;
 use tokio::time::Instant;
@@ -29,7 +29,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct SyncedState {
     pub state: QueueState,
     pub version: Version,
-    pub live: Vec<BrokerLife>,
+    pub live: Vec<BrokerIncarnation>,
 }
 
 impl Catalog {
@@ -95,11 +95,11 @@ impl Catalog {
     /// Counts the unhealthy queues in each category, and names the first `limit` of each. The
     /// caller adds issues that only this broker knows of.
     #[must_use]
-    pub fn health_issues(&self, limit: u32) -> Attention {
+    pub fn health_issues(&self, limit: u32) -> HealthReport {
         let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).min(PAGE_MAX);
         let tree = self.tree();
         let links = self.rack_links(&tree);
-        let mut attention = Attention::healthy(self.me());
+        let mut attention = HealthReport::healthy(self.me());
         let is_lasting = |queue: QueueId| !QueueKind::of(queue).is_ephemeral();
         for (definition, state) in queues_by_name(&tree).filter(|(it, _)| is_lasting(it.queue)) {
             let led =
@@ -152,9 +152,10 @@ fn condition(
     definition: &QueueDefinition,
     state: &QueueState,
     version: Version,
-    live: Option<&Vec<BrokerLife>>,
+    live: Option<&Vec<BrokerIncarnation>>,
 ) -> QueueCondition {
-    let is_live = |incarnation: &BrokerLife| live.is_none_or(|live| live.contains(incarnation));
+    let is_live =
+        |incarnation: &BrokerIncarnation| live.is_none_or(|live| live.contains(incarnation));
     let registered = tree.brokers.values().filter(|record| is_live(&record.incarnation));
     let replicas_wanted = tree.healthy_replicas(definition, state);
     let min_isr_wanted = tree.min_isr_target(definition, state);

@@ -9,7 +9,7 @@ use bellwether_coordinator::records::{QueueDefinition, QueueState};
 use bellwether_protocol::client::{
     AbsentBroker, BrokerStatus, ClusterStatus, QueueOptions, QueueSummary,
 };
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_shard::names::QueueKind;
 
@@ -108,7 +108,7 @@ impl Catalog {
         let session = self.session();
         let timeout = session.map_or(0, |session| session.session().timeout.as_millis());
         let tree = self.tree();
-        let mut leads: HashMap<BrokerLife, u64> = HashMap::new();
+        let mut leads: HashMap<BrokerIncarnation, u64> = HashMap::new();
         let (mut queues, mut without_leader, mut under_replicated) = (0, 0, 0);
         let durable = tree.queues.keys().filter(|id| !QueueKind::of(**id).is_ephemeral());
         for (definition, state, _) in durable.filter_map(|id| tree.queue(*id)) {

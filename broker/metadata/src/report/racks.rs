@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
-use bellwether_protocol::client::Troubled;
+use bellwether_protocol::client::AffectedQueues;
 use bellwether_protocol::client::stats::BrokerConditions;
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_shard::names::QueueKind;
@@ -82,7 +82,7 @@ pub(super) fn add_rack_conditions(
         None => queues_by_name(tree).collect(),
     };
     queues.retain(|(definition, _)| !QueueKind::of(definition.queue).is_ephemeral());
-    let mut critical: BTreeMap<&str, Troubled> = BTreeMap::new();
+    let mut critical: BTreeMap<&str, AffectedQueues> = BTreeMap::new();
     for (definition, state) in queues {
         if only.is_some() || is_redundant(state) {
             for rack in racks.critical_for(state) {

@@ -9,9 +9,11 @@ use bellwether_coordinator::balance::{
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_coordinator::stuck::{StuckKind, active_brokers, stuck};
-use bellwether_protocol::client::{Drain, MoveDetail, Moved, Stuck, StuckQueues, Troubled};
+use bellwether_protocol::client::{
+    AffectedQueues, Drain, MoveDetail, MoveKind, Stuck, StuckQueues,
+};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, QueueId};
 use bellwether_shard::names::QueueKind;
 
 use super::listings::PAGE_MAX;
@@ -30,7 +32,7 @@ impl<'a> Placements<'a> {
 
     /// The incarnation that holds `/controller`.
     #[must_use]
-    pub fn controller(&self) -> Option<BrokerLife> {
+    pub fn controller(&self) -> Option<BrokerIncarnation> {
         self.catalog.tree().controller
     }
 
@@ -139,7 +141,7 @@ impl<'a> Placements<'a> {
 
 /// Groups the stuck queues by what is stuck and by their requested replica count.
 fn stuck_queues(tree: &Tree, brokers: &[BrokerView], limit: usize) -> Stuck {
-    let mut kinds: BTreeMap<(StuckKind, u8), Troubled> = BTreeMap::new();
+    let mut kinds: BTreeMap<(StuckKind, u8), AffectedQueues> = BTreeMap::new();
     let mut found = stuck(brokers, &queue_views(tree));
     found.sort_by_key(|one| one.queue);
     for one in found {
@@ -152,9 +154,9 @@ fn stuck_queues(tree: &Tree, brokers: &[BrokerView], limit: usize) -> Stuck {
     }
     let queues = kinds.into_iter().map(|((what, copies), queues)| {
         let (what, missing) = match what {
-            StuckKind::LeavingReplica => (Moved::Copy, false),
-            StuckKind::MissingReplica => (Moved::Copy, true),
-            StuckKind::Leadership => (Moved::Leadership, false),
+            StuckKind::LeavingReplica => (MoveKind::Copy, false),
+            StuckKind::MissingReplica => (MoveKind::Copy, true),
+            StuckKind::Leadership => (MoveKind::Leadership, false),
         };
         StuckQueues { what, missing, copies, queues }
     });
@@ -224,7 +226,7 @@ fn pending_leader_move(tree: &Tree, queue: QueueId) -> Option<MoveDetail> {
     }
     let host = definition.virtual_host.clone();
     let mut pending =
-        MoveDetail::new(host, definition.name.clone(), Moved::Leadership, Some(leader), first);
+        MoveDetail::new(host, definition.name.clone(), MoveKind::Leadership, Some(leader), first);
     pending.reason = "preferred leader".to_owned();
     Some(pending)
 }

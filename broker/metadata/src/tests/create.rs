@@ -184,7 +184,8 @@ async fn virtual_host_exists_once_something_names_it() {
 async fn later_registration_of_a_broker_is_preferred() {
     let world = TestBroker::new().await;
     for (count, number) in [(2, 5), (3, 9), (4, 1)] {
-        let incarnation = BrokerLife { broker: BrokerId(2), incarnation: Incarnation(number) };
+        let incarnation =
+            BrokerIncarnation { broker: BrokerId(2), incarnation: Incarnation(number) };
         register(&*world.session, incarnation).await;
         world
             .until("the registration is cached", |catalog| catalog.live_brokers().len() == count)

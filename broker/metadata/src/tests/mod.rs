@@ -7,11 +7,11 @@ use bellwether_coordinator::coordinator::{Connector, Version, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::QueueState;
 use bellwether_protocol::client::{
-    Binding, Destination, Drain, ExchangeKind, ExchangeOptions, Moved, QueueClass, QueueOptions,
+    Binding, Destination, Drain, ExchangeKind, ExchangeOptions, MoveKind, QueueClass, QueueOptions,
     Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Incarnation, QueueId};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 use bellwether_replication::CasOutcome;
 use bellwether_routing::Route;
@@ -453,7 +453,8 @@ async fn a_change_of_a_state_from_one_incarnation_is_not_sent_by_the_next() {
     let before = world.catalog.tree().queue(id).expect("the queue is cached").1.clone();
     let elected = QueueState { epoch: Epoch(2), ..before };
     let coordinator = world.embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
-    let next = BrokerLife { incarnation: Incarnation(world.me.incarnation.0 + 1), ..world.me };
+    let next =
+        BrokerIncarnation { incarnation: Incarnation(world.me.incarnation.0 + 1), ..world.me };
     let lives_anew =
         IncarnationSession { id: next, coordinator, connected: true, recently_connected: true };
     world.incarnations.send_replace(Some(lives_anew));

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 
 use super::lane::Dispatch;
 use super::ports::PeerPort;
@@ -28,7 +28,7 @@ pub struct Dispatcher {
     batches: Vec<Vec<QueuePublish>>,
     /// Connections found down during this call. Later publishes skip them, so that none overtakes
     /// an unsent one.
-    down: Vec<BrokerLife>,
+    down: Vec<BrokerIncarnation>,
 }
 
 impl Dispatcher {

@@ -1,7 +1,7 @@
 //! The publisher's ports: leader lookup, and the connections to other brokers.
 
 use bellwether_protocol::error::{BrokerAddress, ErrorBody};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, QueueId};
 use bellwether_protocol::names::RoutingKey;
 use bellwether_replication::RoundTrips;
 
@@ -10,7 +10,7 @@ use crate::shard::input::{LiveBrokers, QueuePublish};
 /// A queue's leader and its epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderTerm {
-    pub incarnation: BrokerLife,
+    pub incarnation: BrokerIncarnation,
     pub epoch: Epoch,
 }
 
@@ -55,13 +55,17 @@ pub trait LeaderLookup: Send + Sync {
 pub trait PeerPort: Send + Sync {
     /// Forwards a publish to its leader, or returns it if the connection is down. The outcome is
     /// reported to the publish's origin.
-    fn forward(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>>;
+    fn forward(
+        &self,
+        to: BrokerIncarnation,
+        publish: QueuePublish,
+    ) -> Result<(), Box<QueuePublish>>;
 
     /// Whether the connection to a broker is up.
-    fn is_connected(&self, to: BrokerLife) -> bool;
+    fn is_connected(&self, to: BrokerIncarnation) -> bool;
 
     /// Whether the process of a broker that is still registered has ended.
-    fn has_died(&self, _broker: BrokerLife, _session_timeout: std::time::Duration) -> bool {
+    fn has_died(&self, _broker: BrokerIncarnation, _session_timeout: std::time::Duration) -> bool {
         false
     }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bellwether_protocol::client::{BrokerFrame, Publish};
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, Epoch, Incarnation, ProducerHandle, QueueId, Seq, SeqRange,
+    BrokerId, BrokerIncarnation, Epoch, Incarnation, ProducerHandle, QueueId, Seq, SeqRange,
 };
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey, VirtualHost};
@@ -57,7 +57,7 @@ impl LeaderLookup for Led {
 
 fn led_by(broker: u32, epoch: u64) -> Leadership {
     let incarnation =
-        BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(u64::from(broker)) };
+        BrokerIncarnation { broker: BrokerId(broker), incarnation: Incarnation(u64::from(broker)) };
     Leadership::Led(LeaderTerm { incarnation, epoch: Epoch(epoch) })
 }
 

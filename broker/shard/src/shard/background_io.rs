@@ -9,7 +9,7 @@ use bellwether_coordinator::records::QueueState;
 use bellwether_journal::{ReadError, ReadRequest};
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_queue::Annotations;
 use bellwether_replication::CasOutcome;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
@@ -33,7 +33,7 @@ pub enum ReadPurpose {
     Index { ticket: u64 },
     /// To stream to a follower. `anew` marks a replica rebuild, which is throttled to leave disk
     /// and network bandwidth for clients.
-    Stream { to: BrokerLife, ticket: u64, anew: bool },
+    Stream { to: BrokerIncarnation, ticket: u64, anew: bool },
     /// To deliver to a consumer.
     Deliver { consumer: ConsumerKey, ticket: u64 },
     /// For the service itself: to transfer dead letters, or to find where a stream's retention ends.
@@ -85,7 +85,7 @@ pub trait BackgroundIo: Send {
     /// [`IoCompletion::Cas`].
     fn cas(
         &self,
-        incarnation: Option<BrokerLife>,
+        incarnation: Option<BrokerIncarnation>,
         queue: QueueId,
         version: Version,
         state: QueueState,
@@ -257,7 +257,7 @@ impl BackgroundIo for TokioBackgroundIo {
 
     fn cas(
         &self,
-        incarnation: Option<BrokerLife>,
+        incarnation: Option<BrokerIncarnation>,
         queue: QueueId,
         version: Version,
         state: QueueState,

@@ -9,7 +9,7 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_journal::{Logs, ReadRequest};
 use bellwether_protocol::error::{BrokerAddress, ErrorBody};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Member, Offset, QueueId};
 use bellwether_protocol::peer::{AppendRun, PeerFrame};
 use bellwether_replication::Timing;
 use indexmap::IndexMap;
@@ -70,7 +70,7 @@ pub(crate) struct ShardContext {
     /// The setting `recall-header-keys`.
     pub recalls_header_keys: bool,
     pub environment: Arc<Environment>,
-    pub incarnation: Option<BrokerLife>,
+    pub incarnation: Option<BrokerIncarnation>,
     pub connected: bool,
     /// Whether the coordinator is connected, or was until very recently.
     pub coordinator_reachable: bool,
@@ -82,7 +82,7 @@ pub(crate) struct ShardContext {
     /// The followers whose lease grants keep arriving too late.
     pub late_grantors: Vec<BrokerId>,
     /// The lease grants on the connections that peers dialed.
-    pub lease_grants: HashMap<BrokerLife, Arc<LeaseGrants>>,
+    pub lease_grants: HashMap<BrokerIncarnation, Arc<LeaseGrants>>,
     pub background_io: Box<dyn BackgroundIo>,
     pub guards: Guards,
     pub(super) log_bursts: LogBursts,
@@ -107,10 +107,10 @@ pub(crate) struct ShardContext {
     tickets: u64,
     /// Publish outcomes keyed by the origin's pointer, in order of first use.
     outcomes: IndexMap<usize, (Arc<dyn PublishOrigin>, Vec<Outcome>)>,
-    durable: BTreeMap<BrokerLife, Vec<(QueueId, Epoch, Offset)>>,
-    committed: BTreeMap<BrokerLife, Vec<(QueueId, Epoch, Offset)>>,
+    durable: BTreeMap<BrokerIncarnation, Vec<(QueueId, Epoch, Offset)>>,
+    committed: BTreeMap<BrokerIncarnation, Vec<(QueueId, Epoch, Offset)>>,
     /// The followers whose readers wait for an entry of `committed`.
-    urgent_followers: BTreeSet<BrokerLife>,
+    urgent_followers: BTreeSet<BrokerIncarnation>,
     metadata_refreshes: Vec<QueueId>,
 }
 
@@ -209,7 +209,7 @@ impl ShardContext {
 
     pub fn report_durable(
         &mut self,
-        leader: BrokerLife,
+        leader: BrokerIncarnation,
         queue: QueueId,
         epoch: Epoch,
         end: Offset,
@@ -219,7 +219,7 @@ impl ShardContext {
 
     pub fn report_committed(
         &mut self,
-        follower: BrokerLife,
+        follower: BrokerIncarnation,
         queue: QueueId,
         epoch: Epoch,
         end: Offset,
@@ -228,7 +228,7 @@ impl ShardContext {
     }
 
     /// Sends this turn's high watermarks to the follower without waiting for another frame.
-    pub fn expedite_committed(&mut self, follower: BrokerLife) {
+    pub fn expedite_committed(&mut self, follower: BrokerIncarnation) {
         if self.committed.contains_key(&follower) {
             self.urgent_followers.insert(follower);
         }
@@ -241,7 +241,7 @@ impl ShardContext {
     /// Sends a frame to a leader, after any buffered durable reports. A stale report that arrived
     /// after a new subscription would be credited to it, and the leader could abandon its corrupt
     /// log in favour of a replica that is also corrupt (guarantee G1).
-    pub fn send_to_leader(&mut self, to: BrokerLife, frame: PeerFrame) {
+    pub fn send_to_leader(&mut self, to: BrokerIncarnation, frame: PeerFrame) {
         if let Some(ends) = self.durable.remove(&to) {
             self.send_to_leader(to, PeerFrame::Durable(ends));
         }
@@ -251,12 +251,12 @@ impl ShardContext {
         }
     }
 
-    pub fn send_to_follower(&self, to: BrokerLife, frame: PeerFrame) -> SendOutcome {
+    pub fn send_to_follower(&self, to: BrokerIncarnation, frame: PeerFrame) -> SendOutcome {
         self.environment.peers.to_follower(to, frame)
     }
 
     /// Streams one run and returns whether the follower's outbox accepted it.
-    pub fn stream(&self, to: BrokerLife, run: AppendRun) -> SendOutcome {
+    pub fn stream(&self, to: BrokerIncarnation, run: AppendRun) -> SendOutcome {
         self.environment.peers.to_follower(to, PeerFrame::Append(vec![run]))
     }
 
@@ -306,7 +306,7 @@ impl ShardContext {
         slow
     }
 
-    pub fn lease_grants_of(&self, incarnation: BrokerLife) -> Option<Arc<LeaseGrants>> {
+    pub fn lease_grants_of(&self, incarnation: BrokerIncarnation) -> Option<Arc<LeaseGrants>> {
         self.lease_grants.get(&incarnation).cloned()
     }
 

@@ -11,14 +11,14 @@ use bellwether_coordinator::racks::Racks;
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
     BacklogRequest, BacklogResponse, BackupResponse, BackupStep, Basis, Claim, ConsumerAttached,
-    ConsumerHistory, ConsumerTerms, CopyStatus, DeliveredRun, Extend, Flow, Leftovers, QueueCounts,
-    RelayCounts, ReplicaEvidence, RequeueCause, Settlement, StoppedCopy,
+    ConsumerHistory, ConsumerTerms, DeliveredRun, Extend, Flow, Leftovers, QueueCounts,
+    RelayCounts, ReplicaDetail, ReplicaEvidence, RequeueCause, Settlement, StoppedReplica,
 };
 use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, POSITION_MAX, QueueId, Seq,
-    SeqRange, StoreId,
+    BrokerId, BrokerIncarnation, ConsumerHandle, Epoch, Offset, OffsetRange, POSITION_MAX, QueueId,
+    Seq, SeqRange, StoreId,
 };
 use bellwether_protocol::message::{Message, MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, ProducerName, QueueName, RoutingKey};
@@ -90,7 +90,7 @@ pub enum ShardInput {
     Drained { queue: QueueId, consumer: ConsumerKey },
     /// The consumers that `broker` relays have returned to the leader of `epoch`, or have ended
     /// with their broker. Without `answered`, that is unknown.
-    ConsumersAwaited { queue: QueueId, epoch: Epoch, broker: BrokerLife, answered: bool },
+    ConsumersAwaited { queue: QueueId, epoch: Epoch, broker: BrokerIncarnation, answered: bool },
     /// A dead-letter transfer was delivered or rejected.
     TransferFinished { queue: QueueId, carried: TransferResult },
     /// A connection has declared a reply queue.
@@ -144,7 +144,7 @@ pub enum ShardInput {
     /// The live brokers, from a synced read.
     Brokers(Arc<LiveBrokers>),
     /// This broker's incarnation started, or its session expired (`None`).
-    Incarnation(Option<BrokerLife>),
+    Incarnation(Option<BrokerIncarnation>),
     /// Whether the coordinator session is connected.
     CoordinatorConnected(bool),
     /// Whether the coordinator is connected, or was until very recently. If not, queues led here
@@ -184,10 +184,10 @@ pub enum ShardInput {
     /// `None` without a replica.
     ReplicaStatus {
         queue: QueueId,
-        reply: oneshot::Sender<Option<(CopyStatus, Offset, ClockOffsets)>>,
+        reply: oneshot::Sender<Option<(ReplicaDetail, Offset, ClockOffsets)>>,
     },
     /// Replies with the number of stopped replicas and the details of up to `limit` of them.
-    StoppedReplicas { limit: usize, reply: oneshot::Sender<(u64, Vec<StoppedCopy>)> },
+    StoppedReplicas { limit: usize, reply: oneshot::Sender<(u64, Vec<StoppedReplica>)> },
     /// Replies with the queues whose ISR names this broker although its replica cannot lead, each
     /// with the version of its state.
     UnusableReplicas { reply: oneshot::Sender<Vec<(QueueId, Version)>> },
@@ -236,7 +236,7 @@ pub struct ForceLeaderRequest {
     pub state: QueueState,
     pub version: Version,
     /// The leader named in `state`, if its registration was found missing after the state was read.
-    pub gone: Option<BrokerLife>,
+    pub gone: Option<BrokerIncarnation>,
     pub order: ForceRequest,
     /// Receives the state proposed to the coordinator, or the reason for refusing.
     pub reply: oneshot::Sender<Result<Box<QueueState>, ForceError>>,
@@ -553,20 +553,20 @@ pub enum Side {
 pub enum PeerEvent {
     /// A connection completed its handshake. An accepted connection carries the peer's lease
     /// grants.
-    Up { peer: BrokerLife, store: StoreId, side: Side, promises: Option<Arc<LeaseGrants>> },
+    Up { peer: BrokerIncarnation, store: StoreId, side: Side, promises: Option<Arc<LeaseGrants>> },
     /// A connection closed.
-    Down { peer: BrokerLife, side: Side, connection: ConnectionId },
+    Down { peer: BrokerIncarnation, side: Side, connection: ConnectionId },
     /// Proof that the peer is dead: after a reset, a new connection to its address was refused or
     /// was answered by another incarnation of the same store.
-    Dead { peer: BrokerLife },
+    Dead { peer: BrokerIncarnation },
     /// The peer is registered, but dialing it keeps failing. Repeated while that lasts.
-    Unreachable { peer: BrokerLife },
+    Unreachable { peer: BrokerIncarnation },
     /// The followers whose lease grants keep arriving too late. It replaces the previous list.
     LateGrants { brokers: Vec<BrokerId> },
     /// Frames about queues of this shard, in order.
-    Frames { peer: BrokerLife, side: Side, connection: ConnectionId, frames: Vec<PeerFrame> },
+    Frames { peer: BrokerIncarnation, side: Side, connection: ConnectionId, frames: Vec<PeerFrame> },
     /// The outbox to this follower has capacity again, so streaming can resume.
-    OutboxDrained { peer: BrokerLife },
+    OutboxDrained { peer: BrokerIncarnation },
     /// A part of a snapshot that this shard requested.
     Snapshot { queue: QueueId, fetch: u64, part: super::ports::SnapshotPart },
     /// The dialed broker responds, but has not finished checking its leftover data.

@@ -10,7 +10,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bellwether_journal::{Checkpoint, Journal, LogCondition, ReadError, RecoveredLog, Replayed};
 use bellwether_log::{Batch, DeliveryWindow, Enqueue, Record, RecordKind, SettleKind};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation, Offset, OffsetRange, QueueId};
+use bellwether_protocol::ids::{
+    BrokerId, BrokerIncarnation, Incarnation, Offset, OffsetRange, QueueId,
+};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_queue::{OffsetSet, Queue};
@@ -230,7 +232,7 @@ impl LossyReplay {
         // These two only narrow down who may hold which messages. After an epoch start with an
         // unbounded window, the next leader assumes the worst.
         if matches!(kind, Some(RecordKind::EpochStart | RecordKind::Consumers)) {
-            let leader = BrokerLife { broker: BrokerId(0), incarnation: Incarnation(0) };
+            let leader = BrokerIncarnation { broker: BrokerId(0), incarnation: Incarnation(0) };
             return Some(Record::EpochStart { leader, time_ms: 0 });
         }
         let may_be_messages = kind.map_or(!self.has_backup_steps, RecordKind::holds_messages);

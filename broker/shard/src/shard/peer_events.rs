@@ -1,7 +1,7 @@
 //! Handles peer events and replication frames, from the followers of queues led here and the
 //! leaders of queues followed here.
 
-use bellwether_protocol::ids::{BrokerLife, Epoch};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch};
 use bellwether_protocol::peer::{NoPosition, PeerFrame};
 use bellwether_replication::Event;
 
@@ -69,7 +69,7 @@ impl Shard {
 
     fn handle_peer_frame(
         &mut self,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         side: Side,
         connection: ConnectionId,
         frame: PeerFrame,
@@ -200,7 +200,7 @@ impl Shard {
 
     fn send_positions(
         &mut self,
-        peer: BrokerLife,
+        peer: BrokerIncarnation,
         side: Side,
         ids: &[bellwether_protocol::ids::QueueId],
     ) {

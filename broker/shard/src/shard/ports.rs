@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use async_trait::async_trait;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset, QueueId, StoreId};
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_queue::OffsetSet;
@@ -59,11 +59,11 @@ pub enum SendOutcome {
 /// The connections between brokers.
 pub trait PeerSender: Send + Sync {
     /// Sends on the connection that this broker dialed. Returns `false` if it is down.
-    fn to_leader(&self, to: BrokerLife, frame: PeerFrame) -> bool;
+    fn to_leader(&self, to: BrokerIncarnation, frame: PeerFrame) -> bool;
     /// Sends on the connection that the follower dialed.
-    fn to_follower(&self, to: BrokerLife, frame: PeerFrame) -> SendOutcome;
+    fn to_follower(&self, to: BrokerIncarnation, frame: PeerFrame) -> SendOutcome;
     /// Sends a follower's `Committed` frames now, if they are waiting for another frame.
-    fn flush_committed(&self, _to: BrokerLife) {}
+    fn flush_committed(&self, _to: BrokerIncarnation) {}
     /// Sends on whichever connection to the broker is up.
     fn to_broker(&self, to: bellwether_protocol::ids::BrokerId, frame: PeerFrame) -> bool;
     /// When this broker last granted a lease to that one, if it is known.
@@ -74,7 +74,7 @@ pub trait PeerSender: Send + Sync {
     /// [`crate::shard::input::PeerEvent::Snapshot`].
     fn fetch_snapshot(
         &self,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         queue: QueueId,
         epoch: Epoch,
         fetch: u64,
@@ -85,7 +85,13 @@ pub trait PeerSender: Send + Sync {
 pub trait RelayPort: Send + Sync {
     /// Asks `broker` to answer once its consumers of `queue` have attached to `leader` in `epoch`.
     /// The result arrives as [`crate::shard::input::ShardInput::ConsumersAwaited`].
-    fn await_consumers(&self, broker: BrokerLife, queue: QueueId, leader: BrokerLife, epoch: Epoch);
+    fn await_consumers(
+        &self,
+        broker: BrokerIncarnation,
+        queue: QueueId,
+        leader: BrokerIncarnation,
+        epoch: Epoch,
+    );
 }
 
 /// The definitions of this cluster's links.
@@ -132,7 +138,7 @@ pub trait QueueStateStore: Send + Sync {
     /// requested by an expired incarnation must not be written by the next one.
     async fn cas(
         &self,
-        incarnation: BrokerLife,
+        incarnation: BrokerIncarnation,
         queue: QueueId,
         version: Version,
         state: QueueState,

@@ -10,7 +10,7 @@ use bellwether_coordinator::records::QueueDefinition;
 use bellwether_journal::ReadError;
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset};
 use bellwether_protocol::peer::{ReadGrant, ReaderReport};
 use bellwether_protocol::stream::ReadTerms;
 use bellwether_protocol::topic_log::is_topic_log_id;
@@ -157,7 +157,7 @@ impl LocalQueue {
     pub fn on_reader_report(
         &mut self,
         ctx: &mut ShardContext,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         report: ReaderReport,
     ) {
         match &mut self.service {
@@ -169,7 +169,7 @@ impl LocalQueue {
     pub fn on_readers_answer(
         &mut self,
         ctx: &mut ShardContext,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         number: u64,
         grant: Option<ReadGrant>,
     ) {

@@ -8,7 +8,7 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{QueueDefinition, QueueState};
 use bellwether_journal::{LogCondition, RecoveredLog};
 use bellwether_protocol::client::{DeadLetters, Lifetime, QueueClass, QueueLimits};
-use bellwether_protocol::ids::{BrokerLife, Member, Offset, OffsetRange, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerIncarnation, Member, Offset, OffsetRange, QueueId, StoreId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_queue::Queue;
 use bellwether_replication::{Event, Identity, LogState, Replica};
@@ -184,12 +184,12 @@ impl Shard {
 
     /// For each leader that `gone` selects, tells its queues roughly how many queues lost that
     /// leader, so that they stagger their elections.
-    pub(super) fn stagger_elections(&mut self, gone: impl Fn(BrokerLife) -> bool) {
+    pub(super) fn stagger_elections(&mut self, gone: impl Fn(BrokerIncarnation) -> bool) {
         let lost = |queue: &LocalQueue| {
             let leader = queue.log().replica().state().and_then(|(state, _)| state.leader);
             leader.filter(|leader| gone(*leader))
         };
-        let mut queue_counts: HashMap<BrokerLife, usize> = HashMap::new();
+        let mut queue_counts: HashMap<BrokerIncarnation, usize> = HashMap::new();
         for leader in self.queues.values().filter_map(|queue| lost(queue)) {
             *queue_counts.entry(leader).or_default() += self.shards;
         }

@@ -10,7 +10,7 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::Batch;
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, ConsumerHandle};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ConsumerHandle};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_protocol::peer::ReaderReport;
 use bellwether_queue::ConsumerState;
@@ -86,7 +86,7 @@ pub trait Service: Any + Send {
         &mut self,
         _log: &mut ReplicatedLog,
         _ctx: &mut ShardContext,
-        _from: BrokerLife,
+        _from: BrokerIncarnation,
         _report: ReaderReport,
     ) {
     }

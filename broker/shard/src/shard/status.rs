@@ -2,7 +2,7 @@
 //! records the commit positions from which their data loss is estimated.
 
 use bellwether_coordinator::coordinator::Version;
-use bellwether_protocol::client::StoppedCopy;
+use bellwether_protocol::client::StoppedReplica;
 use bellwether_protocol::ids::QueueId;
 use bellwether_replication::{Event, ForceError};
 
@@ -41,11 +41,11 @@ impl Shard {
         owed
     }
 
-    pub(super) fn stopped_replicas(&self, limit: usize) -> (u64, Vec<StoppedCopy>) {
+    pub(super) fn stopped_replicas(&self, limit: usize) -> (u64, Vec<StoppedReplica>) {
         let stopped =
             self.queues.values().filter(|queue| queue.log().replica().stop_reason().is_some());
-        let mut named: Vec<StoppedCopy> = stopped
-            .map(|queue| StoppedCopy {
+        let mut named: Vec<StoppedReplica> = stopped
+            .map(|queue| StoppedReplica {
                 virtual_host: queue.log().definition().virtual_host.clone(),
                 queue: queue.log().definition().name.clone(),
                 why: queue.log().replica().stop_reason().unwrap_or_default().to_owned(),

@@ -1,12 +1,12 @@
 //! Test fixture: a healthy queue on three brokers, led by broker 1, with builder methods that
 //! introduce faults.
 
-use bellwether_client::stats::BrokerCondition;
-use bellwether_client::{
-    BrokerId, BrokerLife, CommittedNote, CopyHealth, CopyRole, CopyStatus, Epoch, Incarnation,
-    LiveBroker, Member, Offset, QueueClass, QueueCondition, QueueId, QueueName, QueueSummary,
-    StoreId,
+use bellwether_client::admin::{
+    BrokerIncarnation, CommittedNote, Epoch, FollowerHealth, Incarnation, LiveBroker, Member,
+    Offset, QueueCondition, QueueId, ReplicaDetail, ReplicaRole, StoreId,
 };
+use bellwether_client::stats::BrokerCondition;
+use bellwether_client::{BrokerId, QueueClass, QueueName, QueueSummary};
 use uuid::Uuid;
 
 use super::facts::{Disk, Facts, ReplicaHost, ReplicaReport};
@@ -15,14 +15,14 @@ pub fn member(broker: u32) -> Member {
     Member { broker: BrokerId(broker), store: StoreId(Uuid::from_u128(u128::from(broker))) }
 }
 
-pub fn incarnation(broker: u32) -> BrokerLife {
-    BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(1) }
+pub fn incarnation(broker: u32) -> BrokerIncarnation {
+    BrokerIncarnation { broker: BrokerId(broker), incarnation: Incarnation(1) }
 }
 
-fn replica(broker: u32) -> CopyStatus {
-    CopyStatus {
+fn replica(broker: u32) -> ReplicaDetail {
+    ReplicaDetail {
         member: member(broker),
-        role: CopyRole::Follows,
+        role: ReplicaRole::Follows,
         why: None,
         starved: false,
         last_epoch: Some(Epoch(4)),
@@ -86,8 +86,8 @@ impl Fixture {
             .to_vec();
         let mut given =
             Fixture(Facts { condition, hosts, disk: Disk::Normal, brokers: Default::default() });
-        given.replica(1).role = CopyRole::Serves;
-        let healthy = |id| CopyHealth {
+        given.replica(1).role = ReplicaRole::Serves;
+        let healthy = |id| FollowerHealth {
             member: member(id),
             in_sync: true,
             gone: false,
@@ -97,7 +97,7 @@ impl Fixture {
         given
     }
 
-    pub fn replica(&mut self, broker: u32) -> &mut CopyStatus {
+    pub fn replica(&mut self, broker: u32) -> &mut ReplicaDetail {
         let holder = self.0.hosts.iter_mut().find(|holder| holder.broker.0 == broker).unwrap();
         match &mut holder.report {
             ReplicaReport::Replica(replica) => replica,
@@ -138,13 +138,13 @@ impl Fixture {
         self.reports(broker, ReplicaReport::Down)
     }
 
-    pub fn role(mut self, broker: u32, role: CopyRole) -> Fixture {
+    pub fn role(mut self, broker: u32, role: ReplicaRole) -> Fixture {
         self.replica(broker).role = role;
         self
     }
 
     pub fn stopped(mut self, broker: u32, why: &str) -> Fixture {
-        self.replica(broker).role = CopyRole::Stopped;
+        self.replica(broker).role = ReplicaRole::Stopped;
         self.replica(broker).why = Some(why.to_owned());
         self
     }
@@ -154,7 +154,7 @@ impl Fixture {
         let store = StoreId(Uuid::from_u128(99));
         let replica = self.replica(broker);
         replica.member.store = store;
-        replica.role = CopyRole::Waits;
+        replica.role = ReplicaRole::Waits;
         replica.last_epoch = None;
         replica.log_end = Offset(0);
         replica.high_watermark = Offset(0);

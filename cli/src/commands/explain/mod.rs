@@ -8,7 +8,8 @@ mod tests;
 
 use std::time::Duration;
 
-use bellwether_client::{Client, CopyRole, CopyStatus, TaintNote};
+use bellwether_client::Client;
+use bellwether_client::admin::{ReplicaDetail, ReplicaRole, TaintNote};
 use bellwether_management::operations::leader_findings;
 use serde_json::{Value, json};
 
@@ -129,21 +130,21 @@ pub fn print_replicas(facts: &Facts) -> Result<(), Failure> {
     print_table(&rows)
 }
 
-fn numbers(copy: &CopyStatus) -> [String; 4] {
+fn numbers(copy: &ReplicaDetail) -> [String; 4] {
     let epoch = copy.last_epoch.map_or_else(|| "-".to_owned(), |epoch| epoch.to_string());
     [epoch, copy.log_end.to_string(), copy.durable.to_string(), copy.high_watermark.to_string()]
 }
 
-fn role(copy: &CopyStatus) -> &'static str {
+fn role(copy: &ReplicaDetail) -> &'static str {
     match copy.role {
-        CopyRole::Waits => "waits",
-        CopyRole::Follows => "follows",
-        CopyRole::Stands => "stands",
-        CopyRole::Leads => "leads, not serving",
-        CopyRole::Serves if copy.starved => "leads, refusing",
-        CopyRole::Serves => "leads",
-        CopyRole::Fetches => "fetches",
-        CopyRole::Stopped => "STOPPED",
+        ReplicaRole::Waits => "waits",
+        ReplicaRole::Follows => "follows",
+        ReplicaRole::Stands => "stands",
+        ReplicaRole::Leads => "leads, not serving",
+        ReplicaRole::Serves if copy.starved => "leads, refusing",
+        ReplicaRole::Serves => "leads",
+        ReplicaRole::Fetches => "fetches",
+        ReplicaRole::Stopped => "STOPPED",
     }
 }
 

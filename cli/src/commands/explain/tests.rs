@@ -1,6 +1,7 @@
 //! Tests of what `queue explain` reports in each situation.
 
-use bellwether_client::{BrokerId, CopyRole, Drain, QueueClass, Resigned, TaintCleared, TaintNote};
+use bellwether_client::admin::{Drain, ReplicaRole, Resigned, TaintCleared, TaintNote};
+use bellwether_client::{BrokerId, QueueClass};
 
 use super::diagnosis::{Explanation, Verdict, explain};
 use super::facts::{Disk, ReplicaReport};
@@ -140,7 +141,7 @@ fn a_broker_with_a_replaced_disk_does_not_count_as_the_isr_member() {
 
 #[test]
 fn a_pending_election_names_the_candidate_and_the_resignation() {
-    let mut fixture = Fixture::healthy().in_sync(&[1, 2]).down(1).role(2, CopyRole::Waits);
+    let mut fixture = Fixture::healthy().in_sync(&[1, 2]).down(1).role(2, ReplicaRole::Waits);
     fixture.0.condition.leader = None;
     let why = "its disk failed".to_owned();
     fixture.0.condition.resigned = Some(Resigned { by: incarnation(1), why });
@@ -199,10 +200,10 @@ fn an_unresponsive_leader_is_not_reported_as_confirming() {
 fn an_unclean_election_is_reported_until_it_is_cleared() {
     let mut fixture = Fixture::healthy();
     fixture.0.condition.taint = Some(TaintNote {
-        epoch: bellwether_client::Epoch(3),
+        epoch: bellwether_client::admin::Epoch(3),
         by: incarnation(1),
         at_ms: 1_700_000_000_000,
-        end: bellwether_client::Offset(500),
+        end: bellwether_client::admin::Offset(500),
         lost: 500,
         more: true,
         cleared: None,
@@ -232,7 +233,7 @@ fn a_replica_is_about_to_join_only_if_the_leader_knows_that_its_log_is_durable()
     assert!(text.contains("the leader, broker 1, receives nothing from it"), "{text}");
 
     let mut full = Fixture::healthy().in_sync(&[1, 2]);
-    full.replica(1).others[1].durable = Some(bellwether_client::Offset(901));
+    full.replica(1).others[1].durable = Some(bellwether_client::admin::Offset(901));
     let text = missing_text(full);
     assert!(text.contains("100 records are not on its disk yet"), "{text}");
 

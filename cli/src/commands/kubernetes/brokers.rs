@@ -5,7 +5,8 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bellwether_client::{BrokerId, Client, Drain, DrainError, Moved, Password, UserName, UserTag};
+use bellwether_client::admin::{Drain, DrainError, MoveKind, Password, UserName, UserTag};
+use bellwether_client::{BrokerId, Client};
 use bellwether_coordinator::coordinator::Coordinator;
 use bellwether_coordinator::paths;
 use bellwether_coordinator::users::{ApplyError, UserChange, UserError, apply};
@@ -128,7 +129,7 @@ impl Brokers for RunningBrokers {
         let client = self.client().await?;
         let mut stuck = blocked_moves::of_drain(client, (broker, Drain::Copies)).await?;
         // A leadership can move once its queue's new replica is in sync.
-        stuck.queues.retain(|queues| queues.what == Moved::Copy);
+        stuck.queues.retain(|queues| queues.what == MoveKind::Copy);
         Ok(blocked_moves::lines(&stuck, &client.cluster_status().await?, Some(broker)))
     }
 

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use bellwether_client::{
-    Client, Component, Parameter, ParameterName, PolicyName, Put, UserName, VirtualHost,
-};
+use bellwether_client::admin::{Component, Parameter, ParameterName, Put, UserName};
+use bellwether_client::{Client, PolicyName, VirtualHost};
 use bellwether_coordinator::users::Pattern;
 use bellwether_definitions::{pattern, policy};
 use bellwether_management::operations::policy_preview::Rule;

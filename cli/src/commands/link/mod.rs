@@ -3,7 +3,8 @@
 mod define;
 mod list;
 
-use bellwether_client::{Client, Component, Parameter, ParameterName, PutOutcome};
+use bellwether_client::Client;
+use bellwether_client::admin::{Component, Parameter, ParameterName, PutOutcome};
 use bellwether_definitions::{parameter, policy};
 use bellwether_management::operations::listings;
 use clap::{Args, Subcommand};

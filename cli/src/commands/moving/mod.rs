@@ -5,7 +5,8 @@ mod terminal;
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{BrowsedMessage, Client, Headers, QueueName};
+use bellwether_client::admin::BrowsedMessage;
+use bellwether_client::{Client, Headers, QueueName};
 use bellwether_management::operations::moving::{
     ARRIVAL_TIMEOUT, Death, POLL_INTERVAL, REASONS, Tally, Transfer,
 };

@@ -3,7 +3,8 @@
 
 mod wait;
 
-use bellwether_client::{BrokerId, Client, PlaceError, Placement, PlacementChange, QueueName};
+use bellwether_client::admin::{PlaceError, Placement, PlacementChange};
+use bellwether_client::{BrokerId, Client, QueueName};
 use bellwether_management::operations::text::brokers;
 use clap::Args;
 use serde_json::json;

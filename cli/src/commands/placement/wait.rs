@@ -2,10 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_client::{
-    BrokerId, Client, MoveDetail, Placement, PlacementChange, QueueCondition, QueueName,
-    QueueSummary,
-};
+use bellwether_client::admin::{MoveDetail, Placement, PlacementChange, QueueCondition};
+use bellwether_client::{BrokerId, Client, QueueName, QueueSummary};
 use bellwether_management::operations::balance;
 use bellwether_management::operations::text::brokers;
 use indicatif::ProgressBar;

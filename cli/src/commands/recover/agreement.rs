@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_client::{BrokerId, CopyRole, Epoch, Offset, QueueId};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::{Epoch, Offset, QueueId, ReplicaRole};
 use bellwether_cluster::salvage::{self, Head};
 use bellwether_coordinator::coordinator::{Path, Version};
 use bellwether_coordinator::paths;
@@ -150,7 +151,7 @@ impl History {
         fixture.0.condition.leader = None;
         for (broker, replica) in BROKERS.into_iter().zip(replicas) {
             let status = fixture.replica(broker);
-            (status.role, status.counted) = (CopyRole::Waits, false);
+            (status.role, status.counted) = (ReplicaRole::Waits, false);
             fixture.0.hosts[broker as usize - 1].evidence = Some(replica.evidence_for_operator());
         }
         verdict(&fixture.0)

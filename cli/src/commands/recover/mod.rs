@@ -13,7 +13,8 @@ mod tests;
 
 use std::io::{BufRead, IsTerminal as _, Write};
 
-use bellwether_client::{BrokerId, Client, QueueName, QueueSummary, Recover};
+use bellwether_client::admin::Recover;
+use bellwether_client::{BrokerId, Client, QueueName, QueueSummary};
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
 use serde_json::{Value, json};

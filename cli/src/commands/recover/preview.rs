@@ -1,7 +1,8 @@
 //! Data loss preview for an unclean leader election: for each candidate replica, the confirmed
 //! messages known to be lost and whether there may be more. Does no I/O.
 
-use bellwether_client::{BrokerId, CopyStatus, Member};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::{Member, ReplicaDetail};
 use bellwether_coordinator::recovery::{self, Verdict};
 use bellwether_management::operations::recovery::{successor, verdict_with};
 
@@ -14,7 +15,7 @@ use crate::commands::table::{counted, grouped};
 #[derive(Clone, Debug, PartialEq)]
 pub struct Candidate {
     pub broker: BrokerId,
-    pub replica: CopyStatus,
+    pub replica: ReplicaDetail,
     pub in_sync: bool,
     /// Whether it is known to lack committed records.
     pub is_short: bool,

@@ -4,7 +4,8 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use bellwether_client::{BrokerId, Client, QueueName, SalvageReport};
+use bellwether_client::admin::SalvageReport;
+use bellwether_client::{BrokerId, Client, QueueName};
 use bellwether_management::operations::recovery::salvage_brokers;
 use bellwether_protocol::ids::OffsetRange;
 use serde_json::{Value, json};
@@ -181,7 +182,7 @@ fn as_json(report: &SalvageReport) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_client::Offset;
+    use bellwether_client::admin::Offset;
 
     use super::*;
 

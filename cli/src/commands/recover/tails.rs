@@ -2,7 +2,8 @@
 //! committed. The data loss preview excludes them, because counting them against what a later
 //! leader confirmed would understate the loss.
 
-use bellwether_client::{BrokerId, Client, CopyStatus, Epoch, Offset};
+use bellwether_client::admin::{Epoch, Offset, ReplicaDetail};
+use bellwether_client::{BrokerId, Client};
 
 use crate::commands::explain::facts::{Facts, recount_below};
 
@@ -20,7 +21,7 @@ pub enum Tail {
 
 /// The number of messages in the replica before any divergent tail, and whether that number is
 /// exact.
-pub fn held(facts: &Facts, copy: &CopyStatus) -> (u64, bool) {
+pub fn held(facts: &Facts, copy: &ReplicaDetail) -> (u64, bool) {
     match (tail(facts, copy), copy.enqueued_below) {
         (Tail::None, _) => (copy.enqueued, true),
         (Tail::From { at, exact }, _) if at >= copy.log_end => (copy.enqueued, exact),
@@ -32,7 +33,7 @@ pub fn held(facts: &Facts, copy: &CopyStatus) -> (u64, bool) {
 
 /// Finds the replica's divergent tail from the epochs known to other replicas and to the
 /// coordinator.
-pub fn tail(facts: &Facts, copy: &CopyStatus) -> Tail {
+pub fn tail(facts: &Facts, copy: &ReplicaDetail) -> Tail {
     if copy.high_watermark >= copy.log_end {
         return Tail::None;
     }
@@ -57,7 +58,7 @@ pub fn tail(facts: &Facts, copy: &CopyStatus) -> Tail {
 
 /// Whether the replica's messages are counted and all committed. Only then is its count evidence of
 /// confirmed messages.
-fn is_fully_committed(copy: &CopyStatus) -> bool {
+fn is_fully_committed(copy: &ReplicaDetail) -> bool {
     copy.counted && copy.high_watermark == copy.log_end
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the data loss that `recover` previews, and of the limits of that estimate.
 
-use bellwether_client::{BrokerId, CopyRole, CopyStatus, Epoch, Offset};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::{Epoch, Offset, ReplicaDetail, ReplicaRole};
 
 use super::confirm_with_operator;
 use super::preview::{given_up, preview, warning};
@@ -12,7 +13,12 @@ use crate::outcome::Failure;
 
 /// Brokers 1 and 2 were in sync and are lost with their disks. Broker 3 lagged.
 fn survivor(messages: u64) -> Fixture {
-    Fixture::healthy().in_sync(&[1, 2]).down(1).down(2).holds(3, messages).role(3, CopyRole::Waits)
+    Fixture::healthy()
+        .in_sync(&[1, 2])
+        .down(1)
+        .down(2)
+        .holds(3, messages)
+        .role(3, ReplicaRole::Waits)
 }
 
 #[test]
@@ -64,7 +70,7 @@ fn without_a_commit_note_the_preview_says_what_is_unknown() {
 #[test]
 fn the_commit_offset_that_the_survivor_received_counts_as_known() {
     let mut fixture = survivor(900);
-    fixture.replica(3).heard_committed = bellwether_client::Offset(950);
+    fixture.replica(3).heard_committed = bellwether_client::admin::Offset(950);
     let text = preview(&fixture.0).candidates[0].description(&fixture.0);
     assert!(text.contains("after offset 950 may exist"), "{text}");
 }
@@ -85,7 +91,7 @@ fn candidates_are_ordered_by_loss_relative_to_the_longest_replica() {
 fn a_survivor_that_is_in_sync_loses_exactly_nothing() {
     let mut fixture = Fixture::healthy().in_sync(&[1, 2]).down(2).down(3);
     fixture.replica(1).starved = true;
-    fixture.replica(1).role = CopyRole::Leads;
+    fixture.replica(1).role = ReplicaRole::Leads;
     let preview = preview(&fixture.0);
     assert_eq!(preview.obstacle, None);
     let best = &preview.candidates[0];
@@ -113,7 +119,7 @@ fn obstacle(fixture: Fixture) -> String {
 #[test]
 fn an_unclean_election_is_refused_if_it_is_unnecessary_or_impossible() {
     assert!(obstacle(Fixture::healthy()).contains("nothing to recover"));
-    let fit = Fixture::healthy().in_sync(&[1, 2]).down(1).role(2, CopyRole::Waits);
+    let fit = Fixture::healthy().in_sync(&[1, 2]).down(1).role(2, ReplicaRole::Waits);
     assert!(obstacle(fit).contains("broker 2 is live with a usable in-sync replica"));
     let silent = ReplicaReport::NoResponse("frozen".to_owned());
     let silent = Fixture::healthy().in_sync(&[1, 2]).down(1).reports(2, silent);
@@ -239,8 +245,8 @@ fn the_whole_log_of_a_replica_in_the_notes_epoch_counts() {
 fn restarted_member() -> Fixture {
     let mut fixture = Fixture::healthy().in_sync(&[1, 2]).down(2).holds(1, 10).holds(3, 60);
     fixture.0.condition.leader = None;
-    fixture.replica(1).why = Some(CopyStatus::UNVERIFIED.to_owned());
-    fixture.role(1, CopyRole::Waits)
+    fixture.replica(1).why = Some(ReplicaDetail::UNVERIFIED.to_owned());
+    fixture.role(1, ReplicaRole::Waits)
 }
 
 #[test]
@@ -264,8 +270,8 @@ fn the_loss_of_an_unverified_member_is_unknown() {
 /// G21: only an operator can end this wait, so the preview must not announce an election.
 #[test]
 fn members_that_know_they_are_short_can_be_recovered_whatever_the_facts_show() {
-    let mut fixture = restarted_member().in_sync(&[1, 3]).holds(3, 10).role(3, CopyRole::Waits);
-    let why = format!("{}: it lacks committed records", CopyStatus::UNVERIFIED);
+    let mut fixture = restarted_member().in_sync(&[1, 3]).holds(3, 10).role(3, ReplicaRole::Waits);
+    let why = format!("{}: it lacks committed records", ReplicaDetail::UNVERIFIED);
     fixture.replica(3).why = Some(why.clone());
     assert!(preview(&fixture.0).obstacle.unwrap().contains("broker 1 is live"));
     fixture.replica(1).why = Some(why);

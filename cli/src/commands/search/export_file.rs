@@ -6,7 +6,8 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Wr
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use bellwether_client::{BrowsedMessage, Message, QueueName};
+use bellwether_client::admin::BrowsedMessage;
+use bellwether_client::{Message, QueueName};
 use bellwether_management::operations::export::{Keeps, LINE_BYTES_MAX, from_line, to_line};
 
 use crate::outcome::Failure;

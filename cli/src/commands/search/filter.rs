@@ -1,6 +1,7 @@
 //! The flags that select messages, for every command that searches.
 
-use bellwether_client::{Basis, Client, MessageFilter, QueueName, Search};
+use bellwether_client::admin::{Basis, Search};
+use bellwether_client::{Client, MessageFilter, QueueName};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 

@@ -6,7 +6,8 @@ mod filter;
 pub mod remove;
 mod scan;
 
-use bellwether_client::{Client, QueueName, SearchPage};
+use bellwether_client::admin::SearchPage;
+use bellwether_client::{Client, QueueName};
 use clap::Args;
 
 use super::browse::{add_row, as_json, message_table};

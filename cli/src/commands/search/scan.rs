@@ -1,6 +1,7 @@
 //! A running search that shows its progress and ends at a signal.
 
-use bellwether_client::{Client, QueueName, Search, SearchPage};
+use bellwether_client::admin::{Search, SearchPage};
+use bellwether_client::{Client, QueueName};
 
 use crate::commands::waiting;
 use crate::outcome::Failure;

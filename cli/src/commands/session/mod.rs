@@ -3,7 +3,8 @@
 mod paging;
 pub mod retained;
 
-use bellwether_client::{Client, SessionSummary};
+use bellwether_client::Client;
+use bellwether_client::admin::SessionSummary;
 use bellwether_management::operations::sessions::{session_json, totals_json};
 use bellwether_management::operations::text::{size, time};
 use clap::{Args, Subcommand};

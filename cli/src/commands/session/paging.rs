@@ -1,6 +1,6 @@
 //! Selects and prints a page of sessions or retained messages.
 
-use bellwether_client::{ManageError, TopicPage, TopicQuery};
+use bellwether_client::admin::{ManageError, TopicPage, TopicQuery};
 use bellwether_shard::names::shell_quote::flag_for_shell;
 use clap::Args;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! `bellwether retained`: lists and deletes MQTT's retained messages.
 
-use bellwether_client::RetainedMessage;
+use bellwether_client::admin::RetainedMessage;
 use bellwether_management::operations::sessions::retained_json;
 use bellwether_management::operations::text::{size, time};
 use clap::{Args, Subcommand};

@@ -4,9 +4,10 @@
 
 use std::time::{Duration, Instant};
 
+use bellwether_client::admin::BrokerAddress;
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::recovery::BrokerRecovery;
-use bellwether_client::{BrokerAddress, Client, QueueName};
+use bellwether_client::{Client, QueueName};
 use bellwether_management::operations::leftovers::Holder;
 use bellwether_protocol::client::{LeftoversRequest, RESTORE_HOLDER};
 use bellwether_protocol::saved::PAGE_RUNS_MAX;

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use bellwether_client::admin::ClusterStatus;
 use bellwether_client::recovery::BrokerRecovery;
-use bellwether_client::{BrokerId, Client, ClusterStatus, QueueName, VirtualHost};
+use bellwether_client::{BrokerId, Client, QueueName, VirtualHost};
 use bellwether_management::operations::leftovers::{ClusterLeftovers, Holder};
 use bellwether_protocol::ids::QueueId;
 

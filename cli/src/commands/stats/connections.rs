@@ -1,9 +1,10 @@
 //! `bellwether connection`: lists and closes the client connections of all brokers.
 
+use bellwether_client::admin::UserName;
 use bellwether_client::stats::{
     ClientProtocol, ClientQuery, ClientSort, ConnectionStats, NameFilter,
 };
-use bellwether_client::{Client, Outcome, UserName};
+use bellwether_client::{Client, Outcome};
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};

@@ -1,7 +1,8 @@
 //! `bellwether consumer`: lists the consumers of both protocols.
 
+use bellwether_client::QueueName;
+use bellwether_client::admin::UserName;
 use bellwether_client::stats::{ClientQuery, ClientSort, ConsumerStats};
-use bellwether_client::{QueueName, UserName};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

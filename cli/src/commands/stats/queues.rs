@@ -217,7 +217,8 @@ fn to_json(queue: &QueueStats) -> Value {
 
 #[cfg(test)]
 pub mod tests {
-    use bellwether_client::{Epoch, QueueId, QueueName};
+    use bellwether_client::QueueName;
+    use bellwether_client::admin::{Epoch, QueueId};
 
     use super::super::grid::Grid;
     use super::*;

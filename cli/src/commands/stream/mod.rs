@@ -3,9 +3,8 @@
 pub mod partitioned;
 mod read;
 
-use bellwether_client::{
-    Client, CursorName, QueueName, QueueOptions, StreamOptions, StreamPosition,
-};
+use bellwether_client::admin::CursorName;
+use bellwether_client::{Client, QueueName, QueueOptions, StreamOptions, StreamPosition};
 use bellwether_management::operations::streams::{position_at, to_json};
 use bellwether_protocol::partitions::PARTITIONS_MAX;
 use clap::{Args, Subcommand};

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{Client, CursorName, PartitionedStream, QueueName, StreamPosition};
+use bellwether_client::admin::CursorName;
+use bellwether_client::{Client, PartitionedStream, QueueName, StreamPosition};
 use bellwether_management::operations::listings;
 use bellwether_management::operations::partitions::{Overview, outline};
 use bellwether_management::operations::text::some_of;

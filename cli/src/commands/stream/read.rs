@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bellwether_client::admin::CursorName;
 use bellwether_client::{
-    Client, CursorName, PartitionMessage, PartitionedReader, QueueName, ReadError, Reader,
-    StreamPosition,
+    Client, PartitionMessage, PartitionedReader, QueueName, ReadError, Reader, StreamPosition,
 };
 use bellwether_protocol::stream::StreamFilter;
 use clap::Args;

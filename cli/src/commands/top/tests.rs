@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use bellwether_client::BrokerId;
+use bellwether_client::admin::ClusterId;
 use bellwether_client::stats::{
     BrokerFacts, BrokerStats, ConnectionStats, ExchangeStats, HistoryPoint, Overview, Page,
     QueueActivity, QueueSort, QueueState, Rate,
 };
-use bellwether_client::{BrokerId, ClusterId};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};

@@ -1,6 +1,7 @@
 //! A requested change to a user: its messages, and how a broker applies it.
 
-use bellwether_client::{AccountUpdate, Client, Password, Permissions, Put, UserName, VirtualHost};
+use bellwether_client::admin::{AccountUpdate, Password, Permissions, Put, UserName};
+use bellwether_client::{Client, VirtualHost};
 use bellwether_management::operations::listings::built_in_tags;
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::json;

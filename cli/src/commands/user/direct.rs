@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_client::{Account, UserName, VirtualHost};
+use bellwether_client::VirtualHost;
+use bellwether_client::admin::{Account, UserName};
 use bellwether_coordinator::coordinator::{ConnectError, Connector as _, Coordinator, ReadError};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::users::{ApplyError, UserChange, UserError, UserRecord, apply};

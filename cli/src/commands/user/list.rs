@@ -1,6 +1,6 @@
 //! `user list`: prints the accounts.
 
-use bellwether_client::{Account, Permissions};
+use bellwether_client::admin::{Account, Permissions};
 use serde_json::{Value, json};
 
 use crate::commands::table::{listed, print_json, print_table, table};

@@ -8,7 +8,7 @@ mod list;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use bellwether_client::{Permissions, UserName, tag};
+use bellwether_client::admin::{Permissions, UserName, tag};
 use bellwether_management::operations::listings;
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::builder::BoolishValueParser;
@@ -263,7 +263,7 @@ impl NewPassword {
         &self,
         args: &UserArgs,
         user: &UserName,
-    ) -> Result<bellwether_client::Password, Failure> {
+    ) -> Result<bellwether_client::admin::Password, Failure> {
         let login = args.client.login.password_file.as_ref();
         // Reject only an explicit `--password-file`. The environment variable may be set for other
         // commands.

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use bellwether_client::{UserName, VirtualHost};
+use bellwether_client::VirtualHost;
+use bellwether_client::admin::UserName;
 use clap::Args;
 
 use crate::secrets::Secret;

@@ -5,7 +5,7 @@ mod days;
 mod repairs;
 mod world;
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation, Member, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Incarnation, Member, StoreId};
 use uuid::Uuid;
 
 use crate::records::QueueState;
@@ -21,7 +21,10 @@ pub(crate) fn ids(brokers: &[u32]) -> Vec<BrokerId> {
 pub(crate) fn placed_on(replicas: &[u32]) -> QueueState {
     QueueState {
         epoch: Epoch(1),
-        leader: Some(BrokerLife { broker: BrokerId(replicas[0]), incarnation: Incarnation(1) }),
+        leader: Some(BrokerIncarnation {
+            broker: BrokerId(replicas[0]),
+            incarnation: Incarnation(1),
+        }),
         isr: ids(replicas).into_iter().map(member).collect(),
         min_isr: 2,
         replicas: ids(replicas),

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bellwether_protocol::client::Drain;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Incarnation, QueueId, StoreId};
+use bellwether_protocol::ids::{
+    BrokerId, BrokerIncarnation, ClusterId, Incarnation, QueueId, StoreId,
+};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -150,7 +152,7 @@ impl TryFrom<BrokerJson> for BrokerRecord {
             format!("incarnation {:?} is not a hexadecimal number", json.incarnation)
         })?;
         Ok(Self {
-            incarnation: BrokerLife {
+            incarnation: BrokerIncarnation {
                 broker: BrokerId(json.broker),
                 incarnation: Incarnation(incarnation),
             },

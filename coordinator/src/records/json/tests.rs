@@ -5,7 +5,7 @@ use bellwether_protocol::client::{
     QueueClass, QueueLimits, RetryDelays,
 };
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, ClusterId, Epoch, Incarnation, Member, Offset, QueueId, StoreId,
+    BrokerId, BrokerIncarnation, ClusterId, Epoch, Incarnation, Member, Offset, QueueId, StoreId,
 };
 use bellwether_protocol::names::{ExchangeName, PolicyName, QueueName, RoutingKey, VirtualHost};
 use uuid::Uuid;
@@ -19,7 +19,7 @@ fn uuid(n: u128) -> Uuid {
 fn state() -> QueueState {
     QueueState {
         epoch: Epoch(3),
-        leader: Some(BrokerLife { broker: BrokerId(1), incarnation: Incarnation(0xabc) }),
+        leader: Some(BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(0xabc) }),
         isr: vec![Member { broker: BrokerId(1), store: StoreId(uuid(1)) }],
         min_isr: 2,
         replicas: vec![BrokerId(1), BrokerId(2)],
@@ -30,7 +30,7 @@ fn state() -> QueueState {
 }
 
 fn leader_history() -> LeaderHistory {
-    let incarnation = BrokerLife { broker: BrokerId(2), incarnation: Incarnation(9) };
+    let incarnation = BrokerIncarnation { broker: BrokerId(2), incarnation: Incarnation(9) };
     let election = |trigger| Election {
         epoch: Epoch(3),
         at_ms: 1_700_000_000_000,
@@ -122,7 +122,7 @@ fn every_record_round_trips() {
         ClusterRecord { cluster: ClusterId(uuid(5)), format: 1, unknown: unknown.clone() };
     assert_eq!(ClusterRecord::parse(&cluster.to_bytes()), Ok(cluster));
     let broker = BrokerRecord {
-        incarnation: BrokerLife { broker: BrokerId(2), incarnation: Incarnation(u64::MAX) },
+        incarnation: BrokerIncarnation { broker: BrokerId(2), incarnation: Incarnation(u64::MAX) },
         store: StoreId(uuid(6)),
         client_address: "h:1".into(),
         peer_address: "h:2".into(),
@@ -164,7 +164,7 @@ fn every_record_round_trips() {
     };
     assert_eq!(SettingsRecord::parse(&settings.to_bytes()), Ok(settings));
     let controller = ControllerRecord {
-        incarnation: BrokerLife { broker: BrokerId(2), incarnation: Incarnation(7) },
+        incarnation: BrokerIncarnation { broker: BrokerId(2), incarnation: Incarnation(7) },
         unknown: unknown.clone(),
     };
     assert_eq!(ControllerRecord::parse(&controller.to_bytes()), Ok(controller));

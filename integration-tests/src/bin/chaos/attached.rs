@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use bellwether_client::{BrokerId, Client, ClusterStatus, Drain};
+use bellwether_client::admin::{ClusterStatus, Drain};
+use bellwether_client::{BrokerId, Client};
 use bellwether_integration_tests::checker::Violation;
 use bellwether_integration_tests::driver::Driver;
 use bellwether_integration_tests::eventually::eventually;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use bellwether_client::{BrowsedMessage, HeaderValue};
+use bellwether_client::HeaderValue;
+use bellwether_client::admin::BrowsedMessage;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 

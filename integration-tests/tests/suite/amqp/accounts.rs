@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 use bellwether_amqp::{BasicProperties, Table};
-use bellwether_client::{
-    AccountUpdate, Client, Grant, HashAlgorithm, PasswordHash, Permissions, Put, PutOutcome,
-    UserName, VirtualHost, tag,
+use bellwether_client::admin::{
+    AccountUpdate, Grant, HashAlgorithm, PasswordHash, Permissions, Put, PutOutcome, UserName, tag,
 };
+use bellwether_client::{Client, VirtualHost};
 use bellwether_integration_tests::amqp::{Connection, Endpoint, Route, Scope};
 use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::eventually::eventually;
@@ -80,7 +80,7 @@ async fn connection_closes_only_when_its_password_stops_matching() -> Result<()>
     assert_eq!(set_hash(*b"more", "pencil").await?, PutOutcome::Updated);
     app.declare_queue("orders", Table::default()).await?;
     admin
-        .set_password(&UserName::new("app")?, &bellwether_client::Password::new("pencil")?)
+        .set_password(&UserName::new("app")?, &bellwether_client::admin::Password::new("pencil")?)
         .await?;
     app.declare_queue("orders", Table::default()).await?;
     set_hash(*b"more", "pen").await?;

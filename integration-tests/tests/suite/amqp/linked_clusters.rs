@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use bellwether_amqp::{BasicProperties, Method, Table};
-use bellwether_client::{Component, Parameter};
+use bellwether_client::admin::{Component, Parameter};
 use bellwether_integration_tests::amqp::{Event, PASSWORD, Route, USER};
 use bellwether_integration_tests::binary;
 use bellwether_integration_tests::cluster::{Cluster, Setup};

@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use bellwether_amqp::options::PolicySettings;
 use bellwether_amqp::{BasicProperties, Field, Method, Table};
-use bellwether_client::{
-    ApplyTo, Client, DeadLetters, Policy, PolicyDetails, PolicyName, Put, QueueOptions,
-};
+use bellwether_client::admin::{ApplyTo, PolicyDetails, Put};
+use bellwether_client::{Client, DeadLetters, Policy, PolicyName, QueueOptions};
 use bellwether_integration_tests::amqp::{Connection, Event, Route, Scope};
 use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::eventually::eventually;

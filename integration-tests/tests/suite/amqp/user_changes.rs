@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bellwether_client::{Client, Password, Permissions, UserName, UserTag, VirtualHost};
+use bellwether_client::admin::{Password, Permissions, UserName, UserTag};
+use bellwether_client::{Client, VirtualHost};
 use bellwether_integration_tests::amqp::{Connection, Endpoint, Scope};
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::network::{Direction, Station};

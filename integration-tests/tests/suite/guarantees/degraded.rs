@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::ensure;
-use bellwether_client::{BrokerId, Drain, Message, StreamOptions, StreamPosition};
+use bellwether_client::admin::Drain;
+use bellwether_client::{BrokerId, Message, StreamOptions, StreamPosition};
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::driver::QueueView;
 use bellwether_integration_tests::eventually::eventually;

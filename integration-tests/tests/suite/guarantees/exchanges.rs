@@ -1,9 +1,10 @@
 //! Topic, headers and hash exchanges, exchange-to-exchange bindings, alternate exchanges and
 //! mandatory publishes, across failovers and restarts.
 
+use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::{
-    AmqpDeclaration, Arguments, Binding, ErrorCode, ExchangeKind, ExchangeName, ExchangeOptions,
-    HeaderValue, Headers, Message, Outcome, PublishError, QueueName, RoutingKey,
+    Arguments, Binding, ErrorCode, ExchangeKind, ExchangeName, ExchangeOptions, HeaderValue,
+    Headers, Message, Outcome, PublishError, QueueName, RoutingKey,
 };
 
 use super::scenario::{Scenario, body};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use bellwether_client::admin::{Password, Permissions, UserError, UserName};
 use bellwether_client::{
-    Client, ConnectError, Consumer, ErrorCode, Outcome, Password, Permissions, PublishError,
-    QueryError, UserError, UserName, VirtualHost,
+    Client, ConnectError, Consumer, ErrorCode, Outcome, PublishError, QueryError, VirtualHost,
 };
 use bellwether_coordinator::coordinator::{Connector, Path, ReadError};
 use bellwether_coordinator::zookeeper::{Digest, Login, ZooKeeperConfig, ZooKeeperConnector};

@@ -1,7 +1,8 @@
 //! Rebalancing: replicas and leaderships move automatically as brokers join and leave. The tests
 //! drain and retire brokers through the CLI.
 
-use bellwether_client::{Client, ClusterStatus};
+use bellwether_client::Client;
+use bellwether_client::admin::ClusterStatus;
 use bellwether_integration_tests::eventually::eventually;
 
 use super::cli::Operator;

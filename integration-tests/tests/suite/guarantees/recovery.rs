@@ -2,7 +2,8 @@
 //! election when the whole ISR is lost.
 
 use anyhow::{Context as _, ensure};
-use bellwether_client::{BrokerAddress, BrokerId, Recover, RecoverError};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::{BrokerAddress, Recover, RecoverError};
 use bellwether_integration_tests::eventually::eventually;
 use serde_json::Value;
 

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use bellwether_client::{BrokerId, PlacementChange};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::PlacementChange;
 use bellwether_integration_tests::cluster::Setup;
 use bellwether_integration_tests::driver::QueueView;
 use bellwether_integration_tests::eventually::eventually;

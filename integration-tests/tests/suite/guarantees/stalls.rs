@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use bellwether_client::{BrokerId, Drain};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::Drain;
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::cluster::Setup;
 use bellwether_integration_tests::driver::QueueView;

@@ -4,8 +4,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use bellwether_client::admin::Drain;
 use bellwether_client::{
-    BrokerId, Drain, Message, ReadError, Reader, ReaderBuilder, StreamMessage, StreamOptions,
+    BrokerId, Message, ReadError, Reader, ReaderBuilder, StreamMessage, StreamOptions,
     StreamPosition,
 };
 use bellwether_integration_tests::binary::bellwether;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use bellwether_client::{Client, ConnectError, Password, TlsOptions, UserName, UserTag};
+use bellwether_client::admin::{Password, UserName, UserTag};
+use bellwether_client::{Client, ConnectError, TlsOptions};
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::certificates::{A_DAY, Certificates};
 use bellwether_integration_tests::cluster::{Cluster, Setup};

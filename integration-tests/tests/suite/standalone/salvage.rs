@@ -7,7 +7,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use bellwether_client::{BrokerAddress, Client, ReadError, StreamOptions, StreamPosition};
+use bellwether_client::admin::BrokerAddress;
+use bellwether_client::{Client, ReadError, StreamOptions, StreamPosition};
 use futures::{StreamExt as _, TryFutureExt as _, stream};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

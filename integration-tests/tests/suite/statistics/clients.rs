@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bellwether_amqp::Table;
+use bellwether_client::admin::UserTag;
 use bellwether_client::stats::{
     ClientProtocol, ClientQuery, ConnectionStats, ConsumerStats, Meter, Page,
 };
-use bellwether_client::{BrokerId, Client, ErrorCode, QueueOptions, UserTag};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueueOptions};
 use bellwether_integration_tests::amqp::{Closed, Connection, Endpoint, Scope, USER};
 use bellwether_integration_tests::cluster::Cluster;
 

@@ -3,10 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::stats::{
     NameFilter, Overview, QueueDetail, QueueQuery, QueueSort, QueueState,
 };
-use bellwether_client::{AmqpDeclaration, Client, ErrorCode, QueryError, QueueOptions};
+use bellwether_client::{Client, ErrorCode, QueryError, QueueOptions};
 
 use super::{activity, all_queues, connect, fill, names, ready, refusal, start, until};
 

@@ -2,8 +2,9 @@
 
 use anyhow::{Context, Result};
 use bellwether_amqp::{Method, Table};
+use bellwether_client::admin::{Drain, UserTag};
 use bellwether_client::stats::{SHED_COUNT_MAX, ShedRequest};
-use bellwether_client::{BrokerId, Client, Drain, ErrorCode, UserTag};
+use bellwether_client::{BrokerId, Client, ErrorCode};
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::mqtt::{Connect, Publish};
 use bellwether_integration_tests::{amqp, mqtt, stomp, users};

@@ -4,7 +4,8 @@
 
 use std::path::PathBuf;
 
-use bellwether_client::{Client, Put};
+use bellwether_client::Client;
+use bellwether_client::admin::Put;
 
 use super::{
     Connector, Manifest, SavedHost, definitions_path, link_backlogs, messages_path, sessions_path,

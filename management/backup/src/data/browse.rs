@@ -1,7 +1,8 @@
 //! Saves a queue by browsing it, which brokers of every release allow. It finds the unsettled
 //! messages up to the end that the queue had at its first page, but not their state.
 
-use bellwether_client::{BrowsedMessage, Client, QueryError, QueueName};
+use bellwether_client::admin::BrowsedMessage;
+use bellwether_client::{Client, QueryError, QueueName};
 use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms, exchange_of_delay_queue};
 use bellwether_protocol::headers::find_header;
 use bytes::Bytes;

@@ -1,8 +1,9 @@
 //! Saves a paused queue with its state: first the messages in transfer, then all others up to the
 //! end that the queue had when its turn began.
 
+use bellwether_client::admin::Offset;
 use bellwether_client::backup::QueueBackup;
-use bellwether_client::{Client, Offset, QueueSummary};
+use bellwether_client::{Client, QueueSummary};
 use bellwether_protocol::ids::{OffsetRange, POSITION_MAX};
 use bellwether_shard::names::QueueKind;
 

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use bellwether_client::admin::Offset;
 use bellwether_client::backup::QueueBackup;
-use bellwether_client::{Client, Offset, QueryError, StreamPosition};
+use bellwether_client::{Client, QueryError, StreamPosition};
 use bellwether_protocol::client::SavedCursor;
 use bellwether_protocol::saved::SavedPage;
 use bytes::Bytes;

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use bellwether_client::{CursorName, Offset};
+use bellwether_client::admin::{CursorName, Offset};
 use bellwether_protocol::client::{QueueOutline, SavedCursor};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shovel::Link;

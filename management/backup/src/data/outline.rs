@@ -1,6 +1,6 @@
 //! What a backup of format 3 holds about a queue, apart from its messages.
 
-use bellwether_client::{CursorName, Offset};
+use bellwether_client::admin::{CursorName, Offset};
 use bellwether_protocol::client::{QueueOutline, SavedCursor};
 use bellwether_protocol::ids::OffsetRange;
 use serde::{Deserialize, Serialize};

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use bellwether_client::admin::{Backlog, DryRun, DryRunAnswer};
 use bellwether_client::backup::QueueBackup;
-use bellwether_client::{
-    Backlog, Client, Described, DryRun, DryRunAnswer, ErrorCode, QueryError, QueueSummary,
-};
+use bellwether_client::{Client, Described, ErrorCode, QueryError, QueueSummary};
 use bellwether_management::operations::text::counted;
 use bellwether_protocol::client::QueueOutline;
 use bellwether_protocol::saved::PAGE_BYTES;

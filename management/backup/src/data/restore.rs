@@ -147,7 +147,7 @@ async fn beyond_byte_limit(client: &Client, found: &Contents) -> Option<String> 
         Err(error) if why_unsupported(&error).is_some() => return None,
         Err(error) => return Some(format!("it is unknown whether max-bytes has room: {error}")),
     };
-    let of_host = limits.iter().find(|it| it.limit == bellwether_client::limit::BYTES)?;
+    let of_host = limits.iter().find(|it| it.limit == bellwether_client::admin::limit::BYTES)?;
     let total = of_host.used + found.queues.values().map(|queue| queue.end.bytes).sum::<u64>();
     (total >= of_host.max).then(|| {
         format!(

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{BrowsedMessage, Browser, Client};
+use bellwether_client::Client;
+use bellwether_client::admin::{BrowsedMessage, Browser};
 use bellwether_management::operations::text::grouped;
 use bellwether_protocol::deduplication::MARKS_HEADER;
 use bellwether_protocol::headers::Headers;

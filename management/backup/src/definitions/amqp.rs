@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bellwether_amqp::options::{Settings, deduplication_arguments, is_deduplication_argument, key};
 use bellwether_amqp::{hash_exchange, is_deduplicating, is_delayed};
-use bellwether_client::{AmqpDeclaration, Client, Destination, ExchangeKind};
+use bellwether_client::admin::AmqpDeclaration;
+use bellwether_client::{Client, Destination, ExchangeKind};
 use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use bellwether_client::{Client, Component, Parameter, ParameterName, UserName};
+use bellwether_client::Client;
+use bellwether_client::admin::{Component, Parameter, ParameterName, UserName};
 use bellwether_definitions::parameter;
 use bellwether_shovel::Uri;
 use serde::{Deserialize, Serialize};

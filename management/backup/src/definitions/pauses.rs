@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use bellwether_client::admin::PauseError;
 use bellwether_client::stats::QueueQuery;
-use bellwether_client::{Client, ErrorCode, PauseError, QueryError};
+use bellwether_client::{Client, ErrorCode, QueryError};
 
 use crate::Failure;
 

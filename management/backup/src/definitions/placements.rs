@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{BrokerId, Client, PlaceError, PlacementChange};
+use bellwether_client::admin::{PlaceError, PlacementChange};
+use bellwether_client::{BrokerId, Client};
 use bellwether_coordinator::records::REPLICAS_MAX;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use bellwether_client::admin::{ApplyTo, PolicyDetails};
 use bellwether_client::{
-    ApplyTo, Client, DeadLetters, ExchangeName, Policy, PolicyDetails, PolicyName, PolicyOptions,
-    QueueLimits, RoutingKey,
+    Client, DeadLetters, ExchangeName, Policy, PolicyName, PolicyOptions, QueueLimits, RoutingKey,
 };
 use bellwether_coordinator::records::LimitsJson;
 use bellwether_management::operations::listings::policy_details;

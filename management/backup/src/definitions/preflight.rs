@@ -1,7 +1,8 @@
 //! The checks before a definitions restore, so that a refused restore changes nothing and a dry run
 //! refuses the same.
 
-use bellwether_client::{Client, Component, Destination, Drain};
+use bellwether_client::admin::{Component, Drain};
+use bellwether_client::{Client, Destination};
 use bellwether_cluster::metadata::check_binding_key;
 use bellwether_definitions::limits::queues_refusal;
 use bellwether_definitions::steps::{Checks, Operation, Present, Step};

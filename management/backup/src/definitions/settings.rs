@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{Number, NumberOf};
+use bellwether_client::admin::{QuotaKind, QuotaUsage};
 use bellwether_cluster::config::Quotas;
 use bellwether_cluster::config::reload::MIN_RACKS;
 
@@ -66,16 +66,16 @@ pub fn without_lowered_limits(
 }
 
 /// The quota while the objects are restored, after the new `settings` that raise it.
-pub fn quota_during_restore(quota: Number, settings: &[Setting]) -> Number {
+pub fn quota_during_restore(quota: QuotaUsage, settings: &[Setting]) -> QuotaUsage {
     // A new setting has no cluster-wide value yet. Any limit but the default is therefore the
     // broker's own, which takes precedence.
     let is_default = default_quotas().contains(&(quota.of, quota.most));
     let setting = settings.iter().find(|(key, _)| is_default && key == quota.of.setting());
     let raised = setting.and_then(|(_, value)| value.parse().ok()).unwrap_or(0);
-    Number { most: quota.most.max(raised), ..quota }
+    QuotaUsage { most: quota.most.max(raised), ..quota }
 }
 
-fn default_quotas() -> [(NumberOf, u64); 5] {
+fn default_quotas() -> [(QuotaKind, u64); 5] {
     let Quotas {
         queues_max,
         deleted_queues_max,
@@ -84,11 +84,11 @@ fn default_quotas() -> [(NumberOf, u64); 5] {
         bindings_per_queue_max,
     } = Quotas::default();
     [
-        (NumberOf::Queues, queues_max),
-        (NumberOf::DeletedQueues, deleted_queues_max),
-        (NumberOf::Exchanges, exchanges_max),
-        (NumberOf::Bindings, bindings_max),
-        (NumberOf::BindingsOfQueue, bindings_per_queue_max),
+        (QuotaKind::Queues, queues_max),
+        (QuotaKind::DeletedQueues, deleted_queues_max),
+        (QuotaKind::Exchanges, exchanges_max),
+        (QuotaKind::Bindings, bindings_max),
+        (QuotaKind::BindingsOfQueue, bindings_per_queue_max),
     ]
     .map(|(of, most)| (of, most as u64))
 }
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn a_backup_raises_a_default_quota_but_not_a_brokers_own() {
         let during = |most, value: &str| {
-            let quota = Number { of: NumberOf::Queues, used: 0, most };
+            let quota = QuotaUsage { of: QuotaKind::Queues, used: 0, most };
             quota_during_restore(quota, &[("queues-max".to_owned(), value.to_owned())]).most
         };
         assert_eq!(during(100_000, "200000"), 200_000);

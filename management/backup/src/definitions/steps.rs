@@ -1,6 +1,7 @@
 //! Turns a restore's plan into the steps that are checked and applied.
 
-use bellwether_client::{Client, ExchangeKind, ExchangeName, Put, QueueName};
+use bellwether_client::admin::Put;
+use bellwether_client::{Client, ExchangeKind, ExchangeName, QueueName};
 use bellwether_definitions::policy_effect::{is_policy_step, safe_order};
 use bellwether_definitions::steps::{Operation, Step};
 use bellwether_definitions::{Kind, Object};

@@ -1,6 +1,7 @@
 //! The part of a definitions backup that describes the virtual host itself.
 
-use bellwether_client::{Client, ManageError, Put, VirtualHostOptions};
+use bellwether_client::Client;
+use bellwether_client::admin::{ManageError, Put, VirtualHostOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_client::{AccountUpdate, Client, Credentials, Put, UserName, UserTag, limit};
+use bellwether_client::Client;
+use bellwether_client::admin::{AccountUpdate, Credentials, Put, UserName, UserTag, limit};
 use bellwether_coordinator::users::{UserChange, UserRecord};
 use bellwether_definitions::steps::Step;
 use bellwether_definitions::{Kind, Object};

@@ -1,6 +1,7 @@
 //! Planning the restore of users.
 
-use bellwether_client::{Grant, HashAlgorithm, Password, PasswordHash, Permissions, VirtualHost};
+use bellwether_client::VirtualHost;
+use bellwether_client::admin::{Grant, HashAlgorithm, Password, PasswordHash, Permissions};
 use bellwether_protocol::scram::{ITERATIONS, RANDOM_BYTES};
 
 use super::*;

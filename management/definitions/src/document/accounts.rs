@@ -1,6 +1,6 @@
 //! The sections with users, permissions and topic permissions.
 
-use bellwether_client::{Secret, UserName};
+use bellwether_client::admin::{Secret, UserName};
 use bellwether_protocol::secret::InvalidSecret;
 use serde_json::Value;
 

@@ -10,10 +10,10 @@ mod topology;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_client::{
-    Component, Destination, ExchangeName, Grant, ParameterName, PolicyDetails, PolicyName,
-    QueueName, TopicPermission, UserName, VirtualHost, VirtualHostOptions,
+use bellwether_client::admin::{
+    Component, Grant, ParameterName, PolicyDetails, TopicPermission, UserName, VirtualHostOptions,
 };
+use bellwether_client::{Destination, ExchangeName, PolicyName, QueueName, VirtualHost};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 

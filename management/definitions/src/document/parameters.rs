@@ -1,7 +1,8 @@
 //! Parameters and the limits of virtual hosts. Only names are reported, because values can contain
 //! passwords.
 
-use bellwether_client::{Component, ParameterName, VirtualHost, limit};
+use bellwether_client::VirtualHost;
+use bellwether_client::admin::{Component, ParameterName, limit};
 use bellwether_protocol::names::NAME_BYTES_MAX;
 use serde_json::{Value, json};
 

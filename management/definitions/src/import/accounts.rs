@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_client::{
-    Account, AccountUpdate, Client, Grant, ManageError, Put, Secret, TopicPermission, UserName,
-    VirtualHost, tag,
+use bellwether_client::admin::{
+    Account, AccountUpdate, Grant, ManageError, Put, Secret, TopicPermission, UserName, tag,
 };
+use bellwether_client::{Client, VirtualHost};
 use futures::future::join_all;
 
 use super::{Existing, Login, Operation, Planner, Stage, Step, flagged};

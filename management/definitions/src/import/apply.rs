@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bellwether_client::{Account, Client, Grant, Permissions, Put, VirtualHost};
+use bellwether_client::admin::{Account, Grant, Permissions, Put};
+use bellwether_client::{Client, VirtualHost};
 use futures::future::join_all;
 use tokio::time::Instant;
 

@@ -1,6 +1,7 @@
 //! Planning the cluster's name. It only labels the cluster, so it never refuses an import.
 
-use bellwether_client::{Client, DryRun, DryRunAnswer};
+use bellwether_client::Client;
+use bellwether_client::admin::{DryRun, DryRunAnswer};
 
 use super::{Existing, Operation, Planner, Step};
 use crate::cluster::Error;

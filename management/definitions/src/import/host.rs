@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_client::{
-    Binding, Destination, ExchangeName, PolicyDetails, Put, VirtualHost, VirtualHostOptions,
-    VirtualHostSummary,
-};
+use bellwether_client::admin::{PolicyDetails, Put, VirtualHostOptions, VirtualHostSummary};
+use bellwether_client::{Binding, Destination, ExchangeName, VirtualHost};
 
 use super::{Existing, HostPlan, Operation, Planner, Step, flagged};
 use crate::cluster::Snapshot;

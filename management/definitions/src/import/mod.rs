@@ -13,7 +13,8 @@ mod sessions;
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{Account, Client, UserName, VirtualHost, VirtualHostSummary, tag};
+use bellwether_client::admin::{Account, UserName, VirtualHostSummary, tag};
+use bellwether_client::{Client, VirtualHost};
 
 use crate::Document;
 use crate::cluster::{Cluster, Error, Snapshot};

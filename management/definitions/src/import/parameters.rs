@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{
-    Client, Component, Parameter, ParameterName, PutOutcome, VirtualHost, limit,
-};
+use bellwether_client::admin::{Component, Parameter, ParameterName, PutOutcome, limit};
+use bellwether_client::{Client, VirtualHost};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 

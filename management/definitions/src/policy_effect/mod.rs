@@ -4,8 +4,9 @@ mod drops;
 mod order;
 mod rule;
 
+use bellwether_client::admin::ManageError;
 use bellwether_client::stats::{QueueQuery, QueueStats};
-use bellwether_client::{Client, ManageError, QueryError};
+use bellwether_client::{Client, QueryError};
 
 pub use self::drops::DropLimits;
 pub use self::order::{PolicySteps, is_policy_step, safe_order};

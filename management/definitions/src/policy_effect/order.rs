@@ -5,10 +5,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use bellwether_client::admin::{Component, ExchangeSummary, ManageError, Put};
 use bellwether_client::stats::QueueStats;
-use bellwether_client::{
-    Client, Component, ErrorCode, ExchangeSummary, ManageError, Put, QueryError,
-};
+use bellwether_client::{Client, ErrorCode, QueryError};
 use serde_json::Value;
 
 use super::{DropLimits, ReadError, Rule, Situation, winner, with_rule};

@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bellwether_amqp::options::{PolicySettings, QueueType, integer, key, read_operator_definition};
+use bellwether_client::ExchangeName;
+use bellwether_client::admin::{ApplyTo, PolicyDetails};
 use bellwether_client::stats::QueueStats;
-use bellwether_client::{ApplyTo, ExchangeName, PolicyDetails};
 use bellwether_coordinator::users::Pattern;
 use serde_json::Value;
 

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use bellwether_client::{
-    BindError, Client, DeclareError, DeleteError, ErrorCode, ManageError, Outcome, PolicyError,
-    SettingError, UserError,
-};
+use bellwether_client::admin::{ManageError, PolicyError, SettingError, UserError};
+use bellwether_client::{BindError, Client, DeclareError, DeleteError, ErrorCode, Outcome};
 use tokio::time::Instant;
 
 use super::{Operation, Step};

@@ -3,10 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_client::{
-    AmqpDeclaration, Binding, Client, Destination, DryRun, DryRunAnswer, ExchangeName,
-    ExchangeOptions, Number, NumberOf, Put, VirtualHost,
-};
+use bellwether_client::admin::{AmqpDeclaration, DryRun, DryRunAnswer, Put, QuotaKind, QuotaUsage};
+use bellwether_client::{Binding, Client, Destination, ExchangeName, ExchangeOptions, VirtualHost};
 use bellwether_coordinator::records::{
     self, BINDINGS_BYTES_MAX, BindingsRecord, ExchangeRecord, POLICIES_MAX,
 };
@@ -28,7 +26,7 @@ pub struct Checks {
     /// The most bindings that one destination would have.
     bindings_of_one: usize,
     /// The quota for that number, which only the check of a binding reports.
-    bindings_of_one_quota: Option<Number>,
+    bindings_of_one_quota: Option<QuotaUsage>,
 }
 
 /// What a virtual host has before the steps.
@@ -51,7 +49,7 @@ impl Checks {
                 match answer {
                     Ok(DryRunAnswer::Accepted(quotas)) => {
                         let quota =
-                            quotas.into_iter().find(|it| it.of == NumberOf::BindingsOfQueue);
+                            quotas.into_iter().find(|it| it.of == QuotaKind::BindingsOfQueue);
                         self.bindings_of_one_quota = quota.or(self.bindings_of_one_quota);
                     }
                     Ok(DryRunAnswer::Refused(why)) | Err(Error::Refused(why)) => {
@@ -103,26 +101,26 @@ impl Checks {
     ///
     /// # Errors
     /// The cluster did not answer.
-    pub async fn quotas(&self, client: &Client) -> Result<Vec<Number>, Error> {
+    pub async fn quotas(&self, client: &Client) -> Result<Vec<QuotaUsage>, Error> {
         let mut quotas = client.count_objects().await?;
-        quotas.retain(|quota| quota.of != NumberOf::BindingsOfQueue);
+        quotas.retain(|quota| quota.of != QuotaKind::BindingsOfQueue);
         quotas.extend(self.bindings_of_one_quota);
         Ok(quotas)
     }
 
     /// A line for each of `quotas` that the new objects would exceed, with the remedy.
     #[must_use]
-    pub fn exceeded(&self, quotas: &[Number]) -> Vec<String> {
+    pub fn exceeded(&self, quotas: &[QuotaUsage]) -> Vec<String> {
         let mut lines = Vec::new();
-        for Number { of, used, most } in quotas {
+        for QuotaUsage { of, used, most } in quotas {
             let more = match of {
-                NumberOf::Queues => self.new_queues,
+                QuotaKind::Queues => self.new_queues,
                 // No queue can be declared while this quota is used up.
-                NumberOf::DeletedQueues => self.new_queues.min(1),
-                NumberOf::Exchanges => self.new_exchanges,
-                NumberOf::Bindings => self.new_bindings,
-                NumberOf::BindingsOfQueue => self.bindings_of_one,
-                NumberOf::Other(_) => 0,
+                QuotaKind::DeletedQueues => self.new_queues.min(1),
+                QuotaKind::Exchanges => self.new_exchanges,
+                QuotaKind::Bindings => self.new_bindings,
+                QuotaKind::BindingsOfQueue => self.bindings_of_one,
+                QuotaKind::Other(_) => 0,
             };
             let wanted = used.saturating_add(more as u64);
             let setting = of.setting();
@@ -219,8 +217,8 @@ mod tests {
     #[test]
     fn an_exceeded_quota_names_its_setting_and_only_additions_are_checked() {
         let quotas = [
-            Number { of: NumberOf::Queues, used: 8, most: 10 },
-            Number { of: NumberOf::Bindings, used: 30, most: 20 },
+            QuotaUsage { of: QuotaKind::Queues, used: 8, most: 10 },
+            QuotaUsage { of: QuotaKind::Bindings, used: 30, most: 20 },
         ];
         let fitting = Checks { new_queues: 2, ..Checks::default() };
         assert_eq!(fitting.exceeded(&quotas), [""; 0]);

@@ -4,10 +4,8 @@
 mod apply;
 mod check;
 
-use bellwether_client::{
-    AmqpDeclaration, Binding, ExchangeName, ExchangeOptions, Parameter, Policy, Put, QueueName,
-    QueueOptions,
-};
+use bellwether_client::admin::{AmqpDeclaration, Parameter, Put};
+use bellwether_client::{Binding, ExchangeName, ExchangeOptions, Policy, QueueName, QueueOptions};
 
 pub use self::apply::{Failed, Retry};
 pub use self::check::{Checks, Present};

@@ -9,7 +9,8 @@ use std::hash::{DefaultHasher, Hasher};
 
 use bellwether_amqp::{Field, Table};
 use bellwether_amqp10::message::copy::Origin;
-use bellwether_client::{BrowsedMessage, Client, HeaderValue, QueueName, StreamReport};
+use bellwether_client::admin::{BrowsedMessage, StreamReport};
+use bellwether_client::{Client, HeaderValue, QueueName};
 use bellwether_protocol::client::PLACEHOLDER_EXCHANGE;
 use bellwether_protocol::headers::find_header;
 use bellwether_protocol::ids::Offset;

@@ -1,7 +1,7 @@
 //! The brokers' loads, and the replica moves under way.
 
 use axum::Json;
-use bellwether_client::BrokerUsage;
+use bellwether_client::admin::BrokerUsage;
 use serde_json::{Value, json};
 
 use crate::api::{Answer, Route};

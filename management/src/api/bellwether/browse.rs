@@ -1,7 +1,8 @@
 //! Browsing: a page of a queue's messages, for display. Nothing is consumed or redelivered.
 
 use axum::Json;
-use bellwether_client::{BrowsedMessage, CORRELATION_ID, HeaderValue, REPLY_TO};
+use bellwether_client::admin::BrowsedMessage;
+use bellwether_client::{CORRELATION_ID, HeaderValue, REPLY_TO};
 use serde_json::{Map, Value, json};
 
 use super::{BASIS_EXAMPLE, from_leader, limit};

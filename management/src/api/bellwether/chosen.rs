@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use axum::Json;
-use bellwether_client::{Basis, Message, MessageFilter, Outcome, Producer, PublishError};
+use bellwether_client::admin::Basis;
+use bellwether_client::{Message, MessageFilter, Outcome, Producer, PublishError};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::Semaphore;

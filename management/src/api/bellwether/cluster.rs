@@ -2,8 +2,9 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use bellwether_client::BrokerId;
+use bellwether_client::admin::Drain;
 use bellwether_client::stats::{BrokerStats, CoordinatorSession};
-use bellwether_client::{BrokerId, Drain};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use axum::Json;
-use bellwether_client::ElectionReport;
+use bellwether_client::admin::ElectionReport;
 use serde_json::{Value, json};
 
 use super::limit;

@@ -1,7 +1,7 @@
 //! A queue's diagnosis, as `bellwether queue explain` gives it, and its replicas with their lag.
 
 use axum::Json;
-use bellwether_client::CopyRole;
+use bellwether_client::admin::ReplicaRole;
 use serde_json::{Value, json};
 
 use crate::Caller;
@@ -82,13 +82,13 @@ fn role(report: &ReplicaReport) -> &'static str {
         ReplicaReport::NoResponse(_) => "not responding",
         ReplicaReport::NoReplica => "no replica",
         ReplicaReport::Replica(status) => match status.role {
-            CopyRole::Waits => "waiting",
-            CopyRole::Follows => "follower",
-            CopyRole::Stands => "candidate",
-            CopyRole::Leads => "elected",
-            CopyRole::Serves => "leader",
-            CopyRole::Fetches => "rebuilding",
-            CopyRole::Stopped => "stopped",
+            ReplicaRole::Waits => "waiting",
+            ReplicaRole::Follows => "follower",
+            ReplicaRole::Stands => "candidate",
+            ReplicaRole::Leads => "elected",
+            ReplicaRole::Serves => "leader",
+            ReplicaRole::Fetches => "rebuilding",
+            ReplicaRole::Stopped => "stopped",
         },
     }
 }

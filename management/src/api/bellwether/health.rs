@@ -1,7 +1,8 @@
 //! What needs attention: the issues that `bellwether cluster status` lists.
 
 use axum::Json;
-use bellwether_client::{QueueName, Troubled, VirtualHost};
+use bellwether_client::admin::AffectedQueues;
+use bellwether_client::{QueueName, VirtualHost};
 use bellwether_protocol::topic_log::is_topic_log;
 use serde_json::{Value, json};
 
@@ -67,8 +68,8 @@ fn split_off_topic_logs(issue: Issue) -> Vec<Issue> {
     let Some(trouble) = trouble else { return vec![issue] };
     let (logs, queues): (Vec<_>, Vec<_>) =
         all.first.iter().cloned().partition(|(_, name)| is_topic_log(name.as_str()));
-    let logs = Troubled { count: logs.len() as u64, first: logs };
-    let queues = Troubled { count: all.count.saturating_sub(logs.count), first: queues };
+    let logs = AffectedQueues { count: logs.len() as u64, first: logs };
+    let queues = AffectedQueues { count: all.count.saturating_sub(logs.count), first: queues };
     [("Queues", queues), ("MQTT and STOMP topic logs", logs)]
         .into_iter()
         .filter(|(_, part)| part.count > 0)

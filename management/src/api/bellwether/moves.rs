@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::Json;
-use bellwether_client::{Basis, BrowsedMessage, Client, Described, QueryError, QueueName};
+use bellwether_client::admin::{Basis, BrowsedMessage};
+use bellwether_client::{Client, Described, QueryError, QueueName};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;

@@ -4,9 +4,10 @@
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use axum::Json;
+use bellwether_client::admin::QueueId;
 use bellwether_client::{
-    Binding, Client, Destination, ExchangeName, HeaderValue, Headers, QueryError, QueueId,
-    RoutingKey, VirtualHost,
+    Binding, Client, Destination, ExchangeName, HeaderValue, Headers, QueryError, RoutingKey,
+    VirtualHost,
 };
 use bellwether_definitions::Exchange;
 use bellwether_protocol::hash_exchange::{HashExchange, HashInput};

@@ -1,7 +1,8 @@
 //! Scheduled messages of a queue or a delayed exchange: listing, cancelling and releasing them.
 
 use axum::Json;
-use bellwether_client::{ExchangeName, Offset, QueueName, ScheduledMessage, Selection};
+use bellwether_client::admin::{Offset, ScheduledMessage};
+use bellwether_client::{ExchangeName, QueueName, Selection};
 use bellwether_protocol::delayed_exchange::delay_queue_of;
 use serde::Deserialize;
 use serde_json::json;

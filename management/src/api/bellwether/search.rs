@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use bellwether_client::{Basis, MessageFilter, Search};
+use bellwether_client::MessageFilter;
+use bellwether_client::admin::{Basis, Search};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::Semaphore;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::http::StatusCode;
-use bellwether_client::{TopicPage, TopicQuery};
+use bellwether_client::admin::{TopicPage, TopicQuery};
 use bellwether_protocol::topic_log;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use bellwether_client::UserName;
+use bellwether_client::admin::UserName;
 use bellwether_client::stats::{
     ChannelStats, ClientProtocol, ConnectionStats, ConsumerStats, Meter, SessionLinkStats,
 };

@@ -5,10 +5,11 @@ mod json;
 pub(super) mod streams;
 
 use axum::http::{HeaderMap, StatusCode};
+use bellwether_client::admin::UserName;
 use bellwether_client::stats::{
     ChannelStats, ClientQuery, ClientSort, ConnectionStats, ConsumerStats, Page, QueueStats,
 };
-use bellwether_client::{BrokerId, Client, QueueName, UserName};
+use bellwether_client::{BrokerId, Client, QueueName};
 
 pub(super) use self::json::consumer;
 use self::json::{channel, connection, session};

@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bellwether_client::admin::UserName;
 use bellwether_client::stats::{
     ClientProtocol, ConnectionStats, ConsumerStats, StreamPublisherStats, StreamSubscriptionStats,
 };
-use bellwether_client::{BrokerId, QueueName, UserName, VirtualHost};
+use bellwether_client::{BrokerId, QueueName, VirtualHost};
 use futures::StreamExt;
 use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout_at};

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bellwether_client::admin::{Epoch, QueueId};
 use bellwether_client::stats::{QueueActivity, QueueState, QueueStats, ReplicaLag};
-use bellwether_client::{BrokerId, Epoch, PolicyName, QueueClass, QueueId, QueueName, VirtualHost};
+use bellwether_client::{BrokerId, PolicyName, QueueClass, QueueName, VirtualHost};
 use bellwether_definitions::{Queue, policy};
 use bellwether_protocol::stream::QUEUE_TYPE_ARGUMENT;
 use serde_json::{Value, json};

@@ -3,14 +3,15 @@
 
 mod older_brokers;
 
-use bellwether_client::{BrokerId, CopyRole, CopyStatus, Member};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::{Member, ReplicaDetail, ReplicaRole};
 use bellwether_coordinator::records::QueueState;
 use bellwether_coordinator::recovery::{Answer, Candidate, Clearance, Evidence, Verdict, judge};
 
 use super::facts::{Facts, ReplicaHost, ReplicaReport};
 
 /// Judges the queue. `held` is an upper bound of the confirmed messages in a counted replica.
-pub fn verdict_with(facts: &Facts, held: impl Fn(&CopyStatus) -> u64) -> Verdict {
+pub fn verdict_with(facts: &Facts, held: impl Fn(&ReplicaDetail) -> u64) -> Verdict {
     let state = state_of(facts);
     let mut evidence = match &state {
         Some(state) => Evidence::new(state, |_| Answer::Silent),
@@ -74,7 +75,7 @@ fn state_of(facts: &Facts) -> Option<QueueState> {
     current.find_map(|(_, document)| QueueState::parse(document).ok())
 }
 
-fn answer(facts: &Facts, host: &ReplicaHost, held: impl Fn(&CopyStatus) -> u64) -> Answer {
+fn answer(facts: &Facts, host: &ReplicaHost, held: impl Fn(&ReplicaDetail) -> u64) -> Answer {
     let copy = match &host.report {
         ReplicaReport::Replica(copy) => copy,
         ReplicaReport::NoReplica => return Answer::Gone,
@@ -82,7 +83,7 @@ fn answer(facts: &Facts, host: &ReplicaHost, held: impl Fn(&CopyStatus) -> u64) 
         ReplicaReport::NoResponse(_) | ReplicaReport::Down => return Answer::Silent,
     };
     let reported = match &host.evidence {
-        _ if copy.role == CopyRole::Stopped => None,
+        _ if copy.role == ReplicaRole::Stopped => None,
         Some(evidence) => evidence.log,
         None => Some(older_brokers::reported(copy)),
     };

@@ -1,6 +1,6 @@
 //! Guesses the evidence of brokers before 0.1.6, which report only a replica's status.
 
-use bellwether_client::{CopyRole, CopyStatus, Epoch, Offset, QueueCondition};
+use bellwether_client::admin::{Epoch, Offset, QueueCondition, ReplicaDetail, ReplicaRole};
 use bellwether_coordinator::records::Committed;
 use bellwether_coordinator::recovery::{Evidence, ReportedLog};
 
@@ -27,7 +27,7 @@ pub(super) fn evidence(condition: &QueueCondition) -> Evidence<'_> {
     }
 }
 
-pub(super) fn reported(copy: &CopyStatus) -> ReportedLog {
+pub(super) fn reported(copy: &ReplicaDetail) -> ReportedLog {
     let epoch = copy.last_epoch.unwrap_or_default();
     let start = copy.epoch_start.unwrap_or_default();
     let last = (epoch, copy.log_end);
@@ -46,13 +46,13 @@ pub(super) fn reported(copy: &CopyStatus) -> ReportedLog {
     let heard = if copy.is_unverified() { copy.heard_committed } else { Offset(0) };
     log.heard_committed = (Epoch(u64::MAX), heard);
     log.is_verified = !copy.is_unverified();
-    log.is_corrupt = copy.is_damaged() || copy.role == CopyRole::Fetches;
+    log.is_corrupt = copy.is_damaged() || copy.role == ReplicaRole::Fetches;
     log
 }
 
 /// Whether an ISR member is about to campaign. It has evidence that its status omits, so it may
 /// wait although it `is_compared` by the guesses (G21).
-pub(super) fn campaigns(copy: &CopyStatus, is_compared: bool) -> bool {
+pub(super) fn campaigns(copy: &ReplicaDetail, is_compared: bool) -> bool {
     let is_short = copy.why.as_deref().is_some_and(|why| why.contains(LACKS_COMMITTED_RECORDS));
     !copy.is_unverified() || is_compared && !is_short
 }

@@ -1,6 +1,6 @@
 //! Broker conditions: each broker's rack and degradation (G18), and the racks that queues depend on.
 
-use crate::client::Troubled;
+use crate::client::AffectedQueues;
 use crate::ids::BrokerId;
 use crate::names::{ExchangeName, VirtualHost};
 
@@ -13,7 +13,7 @@ record! {
         brokers: Vec<(BrokerId, BrokerCondition)>,
         /// The racks whose loss would leave queues with fewer than `min_isr` replicas, sorted by
         /// name, each with those queues.
-        critical_racks: Vec<(String, Troubled)>,
+        critical_racks: Vec<(String, AffectedQueues)>,
     }
     added {
         /// The ports that other machines can use without a login. Empty in an answer about one
@@ -21,7 +21,7 @@ record! {
         open_ports: Vec<OpenPort>,
         /// The queues whose `min_isr` is below the requested one, until enough replicas are in
         /// sync. Empty in an answer about one queue.
-        lowered_min_isr: Troubled,
+        lowered_min_isr: AffectedQueues,
         /// The first built-in exchanges that an older release has stored with another type. Empty
         /// in an answer about one queue.
         retyped_exchanges: Vec<(VirtualHost, ExchangeName)>,
@@ -29,7 +29,7 @@ record! {
         /// an answer about one queue.
         import_problems: Vec<(String, Vec<BrokerId>)>,
         /// The queues whose deliveries are paused. An answer about one queue has only that queue.
-        paused: Troubled,
+        paused: AffectedQueues,
         /// The rack floor, and the queues that depend on one rack.
         racks: Box<RackConditions>,
         /// The brokers that run, but have lost the coordinator and send their clients away. Empty in
@@ -46,10 +46,10 @@ record! {
         /// The racks that a confirm needs.
         min_racks: u8,
         /// The queues that confirm nothing, because their live in-sync replicas are in fewer racks.
-        below_min_racks: Troubled,
+        below_min_racks: AffectedQueues,
         /// The queues that would have fewer than `min_isr` live in-sync replicas if one rack were
         /// lost now. Empty if no broker has a rack.
-        exposed_to_rack_loss: Troubled,
+        exposed_to_rack_loss: AffectedQueues,
     }
     added {
         /// The links from the answering broker to the other racks with live brokers.

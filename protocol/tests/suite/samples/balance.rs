@@ -1,7 +1,7 @@
 //! The requests of load balancing, and their results.
 
 use bellwether_protocol::client::{
-    BalanceReport, BrokerUsage, LoadReport, MoveDetail, Moved, Placement, PlacementChange,
+    BalanceReport, BrokerUsage, LoadReport, MoveDetail, MoveKind, Placement, PlacementChange,
     ReplicaLoad, Request, Response,
 };
 
@@ -35,7 +35,7 @@ fn balance() -> BalanceReport {
     (usage.stored_bytes, usage.capacity_bytes, usage.free_bytes) = (2, 3, 4);
     (usage.written_per_second, usage.sent_per_second, usage.connections) = (5, 6, 7);
     let mut moving =
-        MoveDetail::new(name("/"), name("q"), Moved::Copy, Some(BrokerId(1)), BrokerId(2));
+        MoveDetail::new(name("/"), name("q"), MoveKind::Copy, Some(BrokerId(1)), BrokerId(2));
     (moving.reason, moving.bytes, moving.transferred_bytes) = ("load".to_owned(), 9, 8);
     let mut report = BalanceReport::default();
     (report.brokers, report.running) = (vec![usage], vec![moving]);

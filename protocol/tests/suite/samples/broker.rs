@@ -418,7 +418,7 @@ fn responses() -> Vec<(&'static str, Response)> {
         ),
         (
             "Counted",
-            Response::Counted(vec![Number { of: NumberOf::Queues, used: 12, most: 100_000 }]),
+            Response::Counted(vec![Number { of: QuotaKind::Queues, used: 12, most: 100_000 }]),
         ),
         (
             "Scheduled",
@@ -474,7 +474,10 @@ fn responses() -> Vec<(&'static str, Response)> {
         ),
         (
             "IndexOverruns",
-            Response::IndexOverruns(Troubled { count: 2, first: vec![(name("/"), name("a"))] }),
+            Response::IndexOverruns(AffectedQueues {
+                count: 2,
+                first: vec![(name("/"), name("a"))],
+            }),
         ),
         ("BlockedTransfers", Response::BlockedTransfers(vec![super::stats::blocked_transfer()])),
         ("BrokerConditions", Response::BrokerConditions(super::stats::broker_conditions())),
@@ -518,7 +521,7 @@ fn responses() -> Vec<(&'static str, Response)> {
                     what: Moved::Copy,
                     missing: false,
                     copies: 3,
-                    queues: Troubled { count: 12, first: vec![(name("/"), name("orders"))] },
+                    queues: AffectedQueues { count: 12, first: vec![(name("/"), name("orders"))] },
                 }],
             }),
         ),
@@ -564,19 +567,19 @@ fn responses() -> Vec<(&'static str, Response)> {
                 broker: BrokerId(1),
                 store_failed: false,
                 disk_full: true,
-                stopped: vec![StoppedCopy {
+                stopped: vec![StoppedReplica {
                     virtual_host: VirtualHost::default(),
                     queue: name("orders"),
                     why: "its log is damaged".into(),
                 }],
                 stopped_count: 1,
-                without_leader: Troubled {
+                without_leader: AffectedQueues {
                     count: 1,
                     first: vec![(VirtualHost::default(), name("orders"))],
                 },
-                tainted: Troubled::default(),
-                below_min_isr: Troubled::default(),
-                under_replicated: Troubled::default(),
+                tainted: AffectedQueues::default(),
+                below_min_isr: AffectedQueues::default(),
+                under_replicated: AffectedQueues::default(),
                 ..Attention::healthy(BrokerId(1))
             })),
         ),
@@ -672,9 +675,9 @@ fn replica_counted() -> ReplicaStatus {
 fn replica() -> ReplicaStatus {
     ReplicaStatus {
         broker: BrokerId(2),
-        copy: Some(CopyStatus {
+        copy: Some(ReplicaDetail {
             member: member(),
-            role: CopyRole::Serves,
+            role: ReplicaRole::Serves,
             why: None,
             starved: true,
             last_epoch: Some(Epoch(4)),
@@ -686,7 +689,7 @@ fn replica() -> ReplicaStatus {
             enqueued: 100,
             counted: true,
             last_message_ms: Some(1_700_000_000_000),
-            others: vec![CopyHealth {
+            others: vec![FollowerHealth {
                 member: member(),
                 in_sync: true,
                 gone: true,

@@ -692,7 +692,7 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
         source_kind: ExchangeKind::Direct,
     };
     let (binding, source_kind) = (announcement.binding.clone(), announcement.source_kind);
-    let leader = bellwether_protocol::ids::BrokerLife {
+    let leader = bellwether_protocol::ids::BrokerIncarnation {
         broker: BrokerId(2),
         incarnation: bellwether_protocol::ids::Incarnation(9),
     };

@@ -48,8 +48,8 @@ fn store() -> StoreId {
     StoreId(Uuid::from_u128(0x5151_5151_5151_4151_8151_5151_5151_5151))
 }
 
-fn life() -> BrokerLife {
-    BrokerLife { broker: BrokerId(1), incarnation: Incarnation(0x0123_4567_89ab_cdef) }
+fn life() -> BrokerIncarnation {
+    BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(0x0123_4567_89ab_cdef) }
 }
 
 fn member() -> Member {

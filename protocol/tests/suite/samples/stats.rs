@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bellwether_protocol::client::stats::*;
-use bellwether_protocol::client::{Request, Response, Troubled};
+use bellwether_protocol::client::{AffectedQueues, Request, Response};
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle};
 
 use super::broker::summary;
@@ -164,7 +164,7 @@ pub fn broker_conditions() -> BrokerConditions {
         conditions.brokers.push((BrokerId(id), condition));
     }
     let first = vec![(name("/"), name("orders"))];
-    conditions.critical_racks = vec![("a".to_owned(), Troubled { count: 2, first })];
+    conditions.critical_racks = vec![("a".to_owned(), AffectedQueues { count: 2, first })];
     conditions
 }
 

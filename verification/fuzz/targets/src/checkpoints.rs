@@ -2,7 +2,7 @@
 //! serve.
 
 use bellwether_log::{Record, SettleKind};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Incarnation};
 use bellwether_queue::{Effect, LeaderOptions, Queue};
 
 /// Fuzzes checkpoint restore.
@@ -23,7 +23,7 @@ fn assert_serves(mut queue: Queue) {
     }
     let counts = queue.counts();
     assert_eq!(counts.enqueued, counts.ready + counts.gone() + counts.dead_letters_waiting);
-    let leader = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+    let leader = BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) };
     let started = Record::EpochStart { leader, time_ms: queue.time_ms() };
     apply(&mut queue, &started);
     queue.start_leading(Epoch(1), LeaderOptions::default());

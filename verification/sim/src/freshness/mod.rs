@@ -12,7 +12,7 @@ mod steps;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{BrokerRole, PeerReport};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Incarnation};
 use bellwether_routing::freshness::{Declaration, Freshness};
 
 use crate::checker::Violation;
@@ -54,20 +54,20 @@ struct World {
 }
 
 struct Broker {
-    life: BrokerLife,
+    life: BrokerIncarnation,
     freshness: Freshness,
     next_tick: Instant,
     has_heard_peer: bool,
     has_held_publish: bool,
     /// The last declaration in its cache, and the brokers that the cache lists.
     cached: u64,
-    listed: Vec<BrokerLife>,
+    listed: Vec<BrokerIncarnation>,
     /// While it is connected to the coordinator, when it will have read the tree.
     current_at: Option<Instant>,
     /// When the coordinator expires its session. `None` once it has.
     expires_at: Option<Instant>,
     /// The declaration that it is answering, and the peers that have yet to confirm it.
-    declaring: Option<(u64, Declaration, Vec<BrokerLife>)>,
+    declaring: Option<(u64, Declaration, Vec<BrokerIncarnation>)>,
     watch: checker::Watch,
 }
 
@@ -83,7 +83,7 @@ struct Envelope {
 enum Message {
     /// From a broker to itself: the coordinator's answer.
     Synced,
-    Ask(BrokerLife, BrokerRole),
+    Ask(BrokerIncarnation, BrokerRole),
     Report(PeerReport),
     /// Load the declarations up to this one. `is_all` marks a catch-up.
     Load {
@@ -125,9 +125,9 @@ impl World {
         // Only differences from this origin are used, so the real clock has no influence.
         let now = Instant::now();
         let mut random = Random::new(seed);
-        let life = |id| BrokerLife { broker: BrokerId(id), incarnation: Incarnation(1) };
-        let listed: Vec<BrokerLife> = (0..BROKERS as u32).map(life).collect();
-        let broker = |life: &BrokerLife| Broker {
+        let life = |id| BrokerIncarnation { broker: BrokerId(id), incarnation: Incarnation(1) };
+        let listed: Vec<BrokerIncarnation> = (0..BROKERS as u32).map(life).collect();
+        let broker = |life: &BrokerIncarnation| Broker {
             life: *life,
             freshness: Freshness::new(now),
             next_tick: now + STEP * random.between(0, 24) as u32,

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::BrokerRole;
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_routing::freshness::{Declaration, Effect, Observation, SessionState, TICK};
 
 use super::{BROKERS, Envelope, Message, SESSION_TIMEOUT, STEP, World};
@@ -73,7 +73,7 @@ impl World {
         self.brokers[at].cached = self.committed;
     }
 
-    fn peers(&self, at: usize) -> Vec<BrokerLife> {
+    fn peers(&self, at: usize) -> Vec<BrokerIncarnation> {
         let broker = &self.brokers[at];
         broker.listed.iter().copied().filter(|peer| peer.broker != broker.life.broker).collect()
     }
@@ -212,6 +212,6 @@ impl World {
     }
 }
 
-fn index(life: BrokerLife) -> usize {
+fn index(life: BrokerIncarnation) -> usize {
     life.broker.0 as usize
 }

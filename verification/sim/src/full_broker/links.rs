@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bellwether_protocol::ids::{BrokerLife, StoreId};
+use bellwether_protocol::ids::{BrokerIncarnation, StoreId};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_shard::shard::input::{self, ConnectionId, LeaseGrants, PeerEvent, ShardInput};
 
@@ -16,7 +16,7 @@ use crate::ports::{Output, Side};
 pub(super) struct Link {
     /// The connection's number in the world.
     number: u64,
-    peer: BrokerLife,
+    peer: BrokerIncarnation,
     id: ConnectionId,
     promises: Arc<LeaseGrants>,
     /// The send time of each open lease grant request.
@@ -32,7 +32,7 @@ fn side_of(side: Side) -> input::Side {
 
 impl FullBroker {
     /// Adds a connection. An older one with the same peer and side is reported down first.
-    pub(super) fn up(&mut self, peer: BrokerLife, side: Side, number: u64) {
+    pub(super) fn up(&mut self, peer: BrokerIncarnation, side: Side, number: u64) {
         let key = (peer.broker, side as u8);
         if let Some(older) = self.links.remove(&key) {
             self.link_ends(older, side);
@@ -60,7 +60,7 @@ impl FullBroker {
         self.mailbox.push_back(ShardInput::Peer(up));
     }
 
-    pub(super) fn down(&mut self, peer: BrokerLife, side: Side, number: u64) {
+    pub(super) fn down(&mut self, peer: BrokerIncarnation, side: Side, number: u64) {
         let key = (peer.broker, side as u8);
         if self.links.get(&key).is_some_and(|link| link.number == number)
             && let Some(link) = self.links.remove(&key)
@@ -77,7 +77,13 @@ impl FullBroker {
         self.mailbox.push_back(ShardInput::Peer(down));
     }
 
-    pub(super) fn frame(&mut self, peer: BrokerLife, side: Side, number: u64, frame: PeerFrame) {
+    pub(super) fn frame(
+        &mut self,
+        peer: BrokerIncarnation,
+        side: Side,
+        number: u64,
+        frame: PeerFrame,
+    ) {
         let link = self.links.get_mut(&(peer.broker, side as u8));
         let Some(link) = link.filter(|link| link.number == number) else { return };
         match frame {

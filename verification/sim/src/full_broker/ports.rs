@@ -9,7 +9,7 @@ use std::time::Instant;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_journal::ReadRequest;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, QueueId, StoreId};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_shard::cluster_time::Timeline;
 use bellwether_shard::shard::browse::{BrowseReply, BrowseResult};
@@ -72,13 +72,13 @@ pub(super) struct Requests {
 pub(super) struct Inner {
     pub out: Vec<Output>,
     /// The peer on each open connection.
-    pub up: BTreeMap<(BrokerId, u8), BrokerLife>,
+    pub up: BTreeMap<(BrokerId, u8), BrokerIncarnation>,
     /// When each broker was last granted a lease.
     pub granted_at: BTreeMap<BrokerId, Instant>,
     /// Appends sent to each follower since its outbox was last empty. `full` lists the followers
     /// for which the shard waits.
-    pub sent: BTreeMap<BrokerLife, u32>,
-    pub full: BTreeSet<BrokerLife>,
+    pub sent: BTreeMap<BrokerIncarnation, u32>,
+    pub full: BTreeSet<BrokerIncarnation>,
     /// Pending disk reads. An entry without a request is the retry of a read that found corruption.
     pub reads: BTreeMap<u64, (QueueId, ReadPurpose, Option<ReadRequest>)>,
     /// Pending set-aside files with their tickets. They are numbered and delayed like reads.
@@ -89,13 +89,13 @@ pub(super) struct Inner {
     /// Compare-and-sets from an incarnation that has ended.
     pub unsent: Vec<(Version, QueueState)>,
     /// The current incarnation.
-    pub incarnation: Option<BrokerLife>,
+    pub incarnation: Option<BrokerIncarnation>,
     /// A client received a confirmation.
     pub confirmed: bool,
     /// Consumers whose outbox was full.
     pub held_back: Vec<u64>,
     /// The brokers that a new leader has asked for their consumers.
-    pub awaited: Vec<(BrokerLife, Epoch)>,
+    pub awaited: Vec<(BrokerIncarnation, Epoch)>,
 }
 
 impl Requests {
@@ -110,7 +110,7 @@ impl Requests {
 
 impl Inner {
     /// Whether a connection to `peer` is open, with this broker on `side`.
-    fn has(&self, peer: BrokerLife, side: Side) -> bool {
+    fn has(&self, peer: BrokerIncarnation, side: Side) -> bool {
         self.up.get(&(peer.broker, side as u8)) == Some(&peer)
     }
 }
@@ -119,7 +119,7 @@ impl Inner {
 pub(super) struct SimPeers(pub Arc<Requests>);
 
 impl PeerSender for SimPeers {
-    fn to_leader(&self, to: BrokerLife, frame: PeerFrame) -> bool {
+    fn to_leader(&self, to: BrokerIncarnation, frame: PeerFrame) -> bool {
         let mut asked = self.0.lock();
         let up = asked.has(to, Side::Dialed);
         if up {
@@ -128,7 +128,7 @@ impl PeerSender for SimPeers {
         up
     }
 
-    fn to_follower(&self, to: BrokerLife, frame: PeerFrame) -> SendOutcome {
+    fn to_follower(&self, to: BrokerIncarnation, frame: PeerFrame) -> SendOutcome {
         let mut asked = self.0.lock();
         if !asked.has(to, Side::Accepted) {
             return SendOutcome::Down;
@@ -162,7 +162,7 @@ impl PeerSender for SimPeers {
 
     fn fetch_snapshot(
         &self,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         _queue: QueueId,
         epoch: Epoch,
         fetch: u64,
@@ -180,7 +180,13 @@ impl PeerSender for SimPeers {
 pub(super) struct SimRelays(pub Arc<Requests>);
 
 impl RelayPort for SimRelays {
-    fn await_consumers(&self, broker: BrokerLife, _: QueueId, _: BrokerLife, epoch: Epoch) {
+    fn await_consumers(
+        &self,
+        broker: BrokerIncarnation,
+        _: QueueId,
+        _: BrokerIncarnation,
+        epoch: Epoch,
+    ) {
         self.0.lock().awaited.push((broker, epoch));
     }
 }
@@ -226,7 +232,7 @@ impl BackgroundIo for SimBackgroundIo {
 
     fn cas(
         &self,
-        incarnation: Option<BrokerLife>,
+        incarnation: Option<BrokerIncarnation>,
         _queue: QueueId,
         version: Version,
         state: QueueState,

@@ -13,7 +13,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_journal::{DiskLevel, ReadError, SteppedJournal};
 use bellwether_protocol::client::{DeadLetters, Lifetime, QueueClass, QueueLimits};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Member, QueueId, StoreId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_queue as queue;
 use bellwether_queue::Queue;
@@ -46,7 +46,7 @@ use crate::workload::{FIRST_STREAM_SEED, Workload};
 
 /// A full broker process.
 pub struct FullBroker {
-    pub(super) incarnation: Option<BrokerLife>,
+    pub(super) incarnation: Option<BrokerIncarnation>,
     pub(super) shard: Shard,
     pub(super) journal: SteppedJournal,
     store: Store,
@@ -77,11 +77,11 @@ pub struct FullBroker {
     /// The latest state version received. The catalog never goes back to an older one.
     known: Option<Version>,
     /// Incarnations that a state named as leader. `gone` holds those that have ended.
-    named: BTreeSet<BrokerLife>,
-    gone: BTreeSet<BrokerLife>,
+    named: BTreeSet<BrokerIncarnation>,
+    gone: BTreeSet<BrokerIncarnation>,
     /// Incarnations whose records report a stalled or full disk.
-    unready: BTreeSet<BrokerLife>,
-    slow: Vec<BrokerLife>,
+    unready: BTreeSet<BrokerIncarnation>,
+    slow: Vec<BrokerIncarnation>,
     pub(super) reported: Reported,
     pub(super) disk_monitor: DiskMonitor,
     /// The store id of the log that the shadow disk mirrors.
@@ -222,7 +222,7 @@ impl FullBroker {
         &mut self.store
     }
 
-    pub(crate) fn incarnation(&self) -> Option<BrokerLife> {
+    pub(crate) fn incarnation(&self) -> Option<BrokerIncarnation> {
         self.incarnation
     }
 
@@ -441,20 +441,20 @@ impl FullBroker {
 
     /// A list of live brokers that still waits in the mailbox lacks a newly named leader. The
     /// coordinator's watch would send a newer list.
-    fn name_successor(&mut self, leader: Option<BrokerLife>) {
+    fn name_successor(&mut self, leader: Option<BrokerIncarnation>) {
         let is_new = leader.is_some_and(|leader| self.named.insert(leader));
         if is_new && self.mailbox.iter().any(|input| matches!(input, ShardInput::Brokers(_))) {
             self.brokers_changed();
         }
     }
 
-    fn is_gone(&mut self, incarnation: BrokerLife) {
+    fn is_gone(&mut self, incarnation: BrokerIncarnation) {
         self.gone.insert(incarnation);
         self.brokers_changed();
     }
 
     /// Sets the brokers whose records report a stalled or full disk.
-    pub(crate) fn unready(&mut self, unready: &[BrokerLife]) {
+    pub(crate) fn unready(&mut self, unready: &[BrokerIncarnation]) {
         if !self.unready.iter().eq(unready) {
             self.unready = unready.iter().copied().collect();
             self.brokers_changed();
@@ -462,7 +462,7 @@ impl FullBroker {
     }
 
     /// Sets the brokers whose records call them slow.
-    pub(crate) fn set_slow_brokers(&mut self, slow: &[BrokerLife]) {
+    pub(crate) fn set_slow_brokers(&mut self, slow: &[BrokerIncarnation]) {
         if self.slow != slow {
             self.slow = slow.to_vec();
             self.brokers_changed();
@@ -546,7 +546,7 @@ fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
 }
 
 /// A broker record. `disk_stalls` also stands for a full disk, because readers treat both alike.
-fn record_of(incarnation: BrokerLife, disk_stalls: bool) -> BrokerRecord {
+fn record_of(incarnation: BrokerIncarnation, disk_stalls: bool) -> BrokerRecord {
     BrokerRecord {
         incarnation,
         store: StoreId(uuid::Uuid::nil()),

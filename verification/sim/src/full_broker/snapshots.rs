@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bellwether_log::{Batch, EpochHistory};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerLife, Epoch, OffsetRange};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, OffsetRange};
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::ports::{SnapshotBatches, SnapshotHead};
 use tokio::sync::oneshot::{self, error::TryRecvError};
@@ -21,7 +21,7 @@ type Reply<T> = oneshot::Receiver<Result<T, ErrorBody>>;
 
 /// A snapshot that is being read from the shard.
 pub(super) struct OutgoingSnapshot {
-    to: BrokerLife,
+    to: BrokerIncarnation,
     epoch: Epoch,
     fetch: u64,
     waits_for: WaitsFor,
@@ -48,7 +48,7 @@ enum SnapshotProgress {
 }
 
 impl FullBroker {
-    pub(super) fn snapshot_asked(&mut self, to: BrokerLife, epoch: Epoch, fetch: u64) {
+    pub(super) fn snapshot_asked(&mut self, to: BrokerIncarnation, epoch: Epoch, fetch: u64) {
         let (reply, head) = oneshot::channel();
         self.mailbox.push_back(ShardInput::SnapshotRequested { queue: self.queue, epoch, reply });
         self.outgoing.push(OutgoingSnapshot { to, epoch, fetch, waits_for: WaitsFor::Head(head) });
@@ -118,7 +118,7 @@ impl FullBroker {
 
     fn ask_for_more(
         &mut self,
-        to: BrokerLife,
+        to: BrokerIncarnation,
         epoch: Epoch,
         fetch: u64,
         head: SnapshotHead,

@@ -8,7 +8,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use bellwether_client::{BrokerId, BrokerStatus, ClusterStatus};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::{BrokerStatus, ClusterStatus};
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::driver::Driver;
 use bellwether_integration_tests::http::metric;

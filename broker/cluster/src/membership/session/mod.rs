@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{ConnectError, Connector, Coordinator, SessionEvent};
 use bellwether_coordinator::records::BrokerRecord;
-use bellwether_protocol::ids::{BrokerLife, ClusterId, Incarnation};
+use bellwether_protocol::ids::{BrokerIncarnation, ClusterId, Incarnation};
 pub use copy_check::{CopyCheck, Starting};
 pub use loss_guard::LossGuard;
 pub use registration::RegisterError;
@@ -95,12 +95,12 @@ pub async fn run_incarnations(
     guard: LossGuard,
     first: Arc<dyn Coordinator>,
     incarnations: watch::Sender<Option<IncarnationSession>>,
-    coming: watch::Sender<Option<BrokerLife>>,
+    coming: watch::Sender<Option<BrokerIncarnation>>,
     shutdown: CancellationToken,
 ) -> Result<(), SessionError> {
     let mut coordinator = first;
     loop {
-        let id = BrokerLife {
+        let id = BrokerIncarnation {
             broker: registration.record.incarnation.broker,
             incarnation: Incarnation(rand::random()),
         };

@@ -12,7 +12,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_coordinator::tombstone::registered;
 use bellwether_coordinator::users::LoginRecord;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ClusterId, StoreId};
 use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
 use tracing::{info, warn};
 use uuid::Uuid;
@@ -206,7 +206,7 @@ pub(super) fn ignore_exists<T>(outcome: Result<T, WriteError>) -> Result<(), Reg
 pub(super) async fn register(
     coordinator: &Arc<dyn Coordinator>,
     registration: &Registration,
-    incarnation: BrokerLife,
+    incarnation: BrokerIncarnation,
 ) -> Result<(), RegisterError> {
     let record = BrokerRecord { incarnation, ..registration.record.clone() };
     let timeout = coordinator.session().timeout + EXPIRY_MARGIN;
@@ -359,7 +359,7 @@ async fn store_write(
             );
         }
     }
-    let BrokerLife { broker, incarnation } = record.incarnation;
+    let BrokerIncarnation { broker, incarnation } = record.incarnation;
     let store = registered(before, broker, record.store);
     let bytes = StoreRecord { registered_as: Some(incarnation), ..store }.to_bytes();
     Ok(match present {
@@ -513,7 +513,8 @@ mod tests {
         let next = connector.connect().await.unwrap();
         let cluster = join_cluster(&former, None, Some(WANTED)).await.unwrap();
         let before = crate::metadata::test_support::incarnation_of(1);
-        let now = BrokerLife { incarnation: Incarnation(before.incarnation.0 + 1), ..before };
+        let now =
+            BrokerIncarnation { incarnation: Incarnation(before.incarnation.0 + 1), ..before };
         let record = crate::metadata::test_support::record(before);
         let registration = Registration { record, cluster };
         register(&former, &registration, before).await.unwrap();

@@ -39,8 +39,8 @@ fn queue(number: u128) -> QueueId {
     QueueId(Uuid::from_u128(number))
 }
 
-fn incarnation_of(broker: u32, incarnation: u64) -> BrokerLife {
-    BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(incarnation) }
+fn incarnation_of(broker: u32, incarnation: u64) -> BrokerIncarnation {
+    BrokerIncarnation { broker: BrokerId(broker), incarnation: Incarnation(incarnation) }
 }
 
 fn store(broker: u32) -> StoreId {
@@ -190,7 +190,7 @@ impl Broker {
             .expect("timed out waiting for a shard input")
     }
 
-    async fn next_up(&mut self, side: Side) -> (BrokerLife, Option<Arc<LeaseGrants>>) {
+    async fn next_up(&mut self, side: Side) -> (BrokerIncarnation, Option<Arc<LeaseGrants>>) {
         self.next_input(|_, input| match input {
             ShardInput::Peer(PeerEvent::Up { peer, side: on, promises: grants, .. })
                 if on == side =>
@@ -202,7 +202,7 @@ impl Broker {
         .await
     }
 
-    async fn next_down(&mut self, side: Side) -> BrokerLife {
+    async fn next_down(&mut self, side: Side) -> BrokerIncarnation {
         self.next_input(|_, input| match input {
             ShardInput::Peer(PeerEvent::Down { peer, side: on, .. }) if on == side => Some(peer),
             _ => None,
@@ -210,7 +210,7 @@ impl Broker {
         .await
     }
 
-    async fn next_dead(&mut self) -> BrokerLife {
+    async fn next_dead(&mut self) -> BrokerIncarnation {
         self.next_input(|_, input| match input {
             ShardInput::Peer(PeerEvent::Dead { peer }) => Some(peer),
             _ => None,

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bellwether_protocol::client::{ConsumerHistory, RelayAttach, RelayRequest, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, RequestId};
+use bellwether_protocol::ids::{BrokerIncarnation, ConsumerHandle, RequestId};
 use bellwether_protocol::stream::ReadTerms;
 use bellwether_shard::shard::input::Closing;
 use rustc_hash::FxHashMap;
@@ -38,7 +38,7 @@ pub(super) enum Closure {
     /// The broker refused the connection, so it is not running.
     Refused,
     /// A later incarnation has answered, which this broker has yet to read about.
-    Replaced(BrokerLife),
+    Replaced(BrokerIncarnation),
     /// The connection or the handshake failed in another way. Nothing was sent.
     Unreachable,
     /// The connection had been established.

@@ -9,7 +9,7 @@ use bellwether_protocol::client::{
     Settle, VERSIONS,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, RequestId};
+use bellwether_protocol::ids::{BrokerIncarnation, ConsumerHandle, RequestId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::{Frame, FrameCodec};
 use bellwether_shard::telemetry::memory::{Memory, Pool};
@@ -83,7 +83,7 @@ struct FrameReader {
 impl Socket {
     pub async fn open(
         dialer: &dyn RelayDialer,
-        to: BrokerLife,
+        to: BrokerIncarnation,
         host: &VirtualHost,
         is_remote: bool,
     ) -> io::Result<Socket> {

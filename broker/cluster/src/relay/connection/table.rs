@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
@@ -22,7 +22,7 @@ use crate::relay::{RelayDialer, retry};
 /// once. Otherwise each of thousands of subscriptions would dial a dead leader.
 pub(in crate::relay) const REDIAL_DELAY: Duration = Duration::from_millis(10);
 
-type Key = (BrokerLife, VirtualHost);
+type Key = (BrokerIncarnation, VirtualHost);
 
 /// Dials connections on demand. A connection removes itself when it fails or is idle.
 pub(in crate::relay) struct RelayConnections {
@@ -44,12 +44,16 @@ impl RelayConnections {
     }
 
     /// See [`RelayDialer::may_be_running`].
-    pub fn may_be_running(&self, broker: BrokerLife) -> bool {
+    pub fn may_be_running(&self, broker: BrokerIncarnation) -> bool {
         self.dialer.may_be_running(broker)
     }
 
     /// The connection to `broker` for `host`, which may still be connecting.
-    pub fn to(self: &Arc<Self>, broker: BrokerLife, host: &VirtualHost) -> Arc<RelayConnection> {
+    pub fn to(
+        self: &Arc<Self>,
+        broker: BrokerIncarnation,
+        host: &VirtualHost,
+    ) -> Arc<RelayConnection> {
         let key = (broker, host.clone());
         let mut open = self.open();
         if let Some(connection) = open.get(&key) {

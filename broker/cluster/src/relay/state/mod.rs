@@ -26,7 +26,9 @@ use bellwether_protocol::client::{
     SETTLE_RANGES_MAX, Settlement,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId};
+use bellwether_protocol::ids::{
+    BrokerIncarnation, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId,
+};
 use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, ReaderAttached};
 use bellwether_protocol::topic_log::is_topic_log_id;
@@ -112,7 +114,7 @@ pub(super) struct SubscriptionState {
     /// The epoch of the latest successful attachment.
     epoch: Option<Epoch>,
     /// The broker that the current attachment goes to.
-    leader: Option<BrokerLife>,
+    leader: Option<BrokerIncarnation>,
     /// How often the subscription has taken a new place among the queue's consumers. A new leader
     /// keeps its place, but a leader that has lost it puts it behind the others.
     places: u64,
@@ -245,13 +247,13 @@ impl SubscriptionState {
         self.states_causes = states_causes;
     }
 
-    pub fn set_leader(&mut self, leader: BrokerLife) {
+    pub fn set_leader(&mut self, leader: BrokerIncarnation) {
         self.leader = Some(leader);
     }
 
     /// Whether `leader`, which leads in `epoch`, need not wait for this subscription. A first
     /// attach to an earlier leader may still succeed, so it counts.
-    pub fn is_known_to(&self, leader: BrokerLife, epoch: Epoch) -> bool {
+    pub fn is_known_to(&self, leader: BrokerIncarnation, epoch: Epoch) -> bool {
         match self.epoch {
             _ if self.phase == Phase::Ended => true,
             Some(attached_in) => attached_in >= epoch,

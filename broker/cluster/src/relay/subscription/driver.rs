@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_shard::publish::Leadership;
 use bellwether_shard::shard::input::Closing;
 use tokio::time::{Instant, timeout};
@@ -105,7 +105,7 @@ async fn keep_attached(shared: &Arc<Shared>) -> ErrorBody {
 
 /// Attaches to `leader`, and returns the reason once that attachment is over. It does not wait for
 /// the connection to fail, because a frozen leader's socket stays open.
-async fn stay_attached(shared: &Arc<Shared>, leader: BrokerLife) -> ErrorBody {
+async fn stay_attached(shared: &Arc<Shared>, leader: BrokerIncarnation) -> ErrorBody {
     let relay = &shared.relay.inner;
     let attachment = shared.attach(leader);
     tokio::select! {

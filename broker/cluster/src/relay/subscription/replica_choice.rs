@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::shared::{DetachGuard, Shared};
@@ -42,7 +42,11 @@ impl ReplicaChoice {
 
     /// Attaches to `leader` or a follower, and returns the reason once that attachment is over.
     /// Only the leader's refusal can end the subscription.
-    pub async fn stay_attached(&mut self, shared: &Arc<Shared>, leader: BrokerLife) -> ErrorBody {
+    pub async fn stay_attached(
+        &mut self,
+        shared: &Arc<Shared>,
+        leader: BrokerIncarnation,
+    ) -> ErrorBody {
         let leaders = &shared.relay.inner.leaders;
         let fallback_until = self.fallback_until;
         let follower = leaders

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bellwether_protocol::client::{ConsumerHistory, RequeueCause, Settlement};
 use bellwether_protocol::deduplication::may_have_marks;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, ConsumerHandle, Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::Closing;
@@ -247,7 +247,7 @@ impl Shared {
     }
 
     /// Starts an attachment to `leader`. The caller must [`Shared::detach`] before the next one.
-    pub fn attach(self: &Arc<Self>, leader: BrokerLife) -> AttachmentId {
+    pub fn attach(self: &Arc<Self>, leader: BrokerIncarnation) -> AttachmentId {
         let states_causes = self.relay.inner.leaders.cluster.knows_requeue_causes(leader);
         let connection = self.relay.inner.connections.to(leader, &self.host);
         self.lock().state.set_leader(leader);
@@ -345,7 +345,7 @@ impl Shared {
         }
     }
 
-    fn check_supported_by(&self, leader: BrokerLife) -> Result<(), ErrorBody> {
+    fn check_supported_by(&self, leader: BrokerIncarnation) -> Result<(), ErrorBody> {
         let cluster = &self.relay.inner.leaders.cluster;
         let uses_credit = self.read(SubscriptionState::credit).is_some();
         if !uses_credit || cluster.knows_credit(leader).ok_or_else(retry::leader_changed)? {

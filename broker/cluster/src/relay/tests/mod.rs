@@ -37,12 +37,12 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// A cluster of the brokers 2 and 3 with one queue.
 struct FakeCluster {
     leadership: Mutex<Leadership>,
-    read_follower: Mutex<Option<BrokerLife>>,
+    read_follower: Mutex<Option<BrokerIncarnation>>,
     versions: watch::Sender<u64>,
-    dial_errors: Mutex<HashMap<BrokerLife, io::ErrorKind>>,
+    dial_errors: Mutex<HashMap<BrokerIncarnation, io::ErrorKind>>,
     dials: AtomicU32,
-    behind_firewall: Mutex<Option<BrokerLife>>,
-    dialled: mpsc::Sender<(BrokerLife, DuplexStream)>,
+    behind_firewall: Mutex<Option<BrokerIncarnation>>,
+    dialled: mpsc::Sender<(BrokerIncarnation, DuplexStream)>,
 }
 
 impl ClusterView for FakeCluster {
@@ -50,7 +50,7 @@ impl ClusterView for FakeCluster {
         *self.leadership.lock().unwrap()
     }
 
-    fn read_follower(&self, _stream: QueueId) -> Option<BrokerLife> {
+    fn read_follower(&self, _stream: QueueId) -> Option<BrokerIncarnation> {
         *self.read_follower.lock().unwrap()
     }
 
@@ -58,7 +58,7 @@ impl ClusterView for FakeCluster {
         ErrorBody::not_done(ErrorCode::QueueStopped, "the queue has stopped")
     }
 
-    fn own_incarnation(&self) -> Option<BrokerLife> {
+    fn own_incarnation(&self) -> Option<BrokerIncarnation> {
         Some(incarnation_of(1))
     }
 
@@ -66,7 +66,7 @@ impl ClusterView for FakeCluster {
         self.versions.subscribe()
     }
 
-    fn other_brokers(&self) -> Vec<BrokerLife> {
+    fn other_brokers(&self) -> Vec<BrokerIncarnation> {
         vec![incarnation_of(2), incarnation_of(3)]
     }
 
@@ -79,22 +79,22 @@ impl ClusterView for FakeCluster {
     }
 
     /// These tests play a leader of the previous release.
-    fn knows_credit(&self, _broker: BrokerLife) -> Option<bool> {
+    fn knows_credit(&self, _broker: BrokerIncarnation) -> Option<bool> {
         Some(true)
     }
 
-    fn knows_requeue_causes(&self, _broker: BrokerLife) -> bool {
+    fn knows_requeue_causes(&self, _broker: BrokerIncarnation) -> bool {
         false
     }
 }
 
 #[async_trait]
 impl RelayDialer for FakeCluster {
-    fn may_be_running(&self, broker: BrokerLife) -> bool {
+    fn may_be_running(&self, broker: BrokerIncarnation) -> bool {
         *self.behind_firewall.lock().unwrap() == Some(broker)
     }
 
-    async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>> {
+    async fn dial(&self, to: BrokerIncarnation) -> io::Result<Box<dyn Duplex>> {
         self.dials.fetch_add(1, Ordering::Relaxed);
         if let Some(kind) = self.dial_errors.lock().unwrap().get(&to) {
             return Err((*kind).into());
@@ -108,7 +108,7 @@ impl RelayDialer for FakeCluster {
 struct Fixture {
     relay: Relay,
     cluster: Arc<FakeCluster>,
-    dialled: mpsc::Receiver<(BrokerLife, DuplexStream)>,
+    dialled: mpsc::Receiver<(BrokerIncarnation, DuplexStream)>,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
     woken: Arc<Notify>,

@@ -125,7 +125,7 @@ fn cost(batch: &Batch, overhead: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use bellwether_log::Record;
-    use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation};
+    use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Incarnation};
 
     use super::*;
 
@@ -134,7 +134,7 @@ mod tests {
     }
 
     fn first_batch(queue: QueueId) -> Batch {
-        let leader = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+        let leader = BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) };
         Batch::encode(queue, Epoch(1), Offset(0), &Record::EpochStart { leader, time_ms: 0 })
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_log::{Batch, Record};
-use bellwether_protocol::ids::{BrokerLife, Epoch, Incarnation, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Incarnation, Offset, QueueId};
 use bytes::Bytes;
 
 use super::corruption::find;
@@ -442,7 +442,7 @@ fn a_snapshot_that_extends_the_log_survives_compaction_and_power_loss() {
 #[test]
 fn content_end_survives_compaction_and_a_restart() {
     let (idle, busy) = (queue(1), queue(2));
-    let leader = BrokerLife { broker: BROKER, incarnation: Incarnation(1) };
+    let leader = BrokerIncarnation { broker: BROKER, incarnation: Incarnation(1) };
     let record = Record::EpochStart { leader, time_ms: 0 };
     let epoch_start = |base: u64| Batch::encode(idle, Epoch(base + 1), Offset(base), &record);
     // The last batch goes to the second segment, ahead of the copies from the first.

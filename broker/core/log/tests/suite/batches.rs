@@ -5,7 +5,7 @@ use bellwether_log::{
     ProducerSequence, Record, RecordKind, RemovalReason, SettleKind, Transfer, TransferRun,
 };
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, Epoch, Incarnation, Offset, OffsetRange, QueueId, Seq,
+    BrokerId, BrokerIncarnation, Epoch, Incarnation, Offset, OffsetRange, QueueId, Seq,
 };
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
@@ -109,8 +109,10 @@ fn record() -> impl Strategy<Value = Record> {
     let bodies = || proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 1..6);
     prop_oneof![
         (any::<u32>(), any::<u64>(), any::<u64>()).prop_map(|(broker, incarnation, time_ms)| {
-            let leader =
-                BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(incarnation) };
+            let leader = BrokerIncarnation {
+                broker: BrokerId(broker),
+                incarnation: Incarnation(incarnation),
+            };
             Record::EpochStart { leader, time_ms }
         }),
         (proptest::option::of(("[a-zé]{1,9}", 1..u64::MAX - 9)), bodies()).prop_map(
@@ -364,7 +366,7 @@ fn the_encoding_matches_the_documented_layout() {
     let payload = "0000018bcfe56800 0000000000000007 01 06 02 70 6f7264657273 6575 92c0c40109";
     assert_eq!(hex(&batch.bytes()[HEADER_BYTES..]), unspaced(payload));
 
-    let leader = BrokerLife { broker: BrokerId(3), incarnation: Incarnation(0xfeed) };
+    let leader = BrokerIncarnation { broker: BrokerId(3), incarnation: Incarnation(0xfeed) };
     let batch =
         Batch::encode(QUEUE, Epoch(5), Offset(0), &Record::EpochStart { leader, time_ms: 255 });
     let payload = "00000003 000000000000feed 00000000000000ff";

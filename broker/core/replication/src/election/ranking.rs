@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_coordinator::recovery::{Clearance, Loss, ReportedLog};
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_protocol::peer::Position;
 
 use crate::evidence::rank_at;
@@ -72,7 +72,7 @@ impl Replica {
     pub(crate) fn handle_position(
         &mut self,
         now: Instant,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         position: Position,
         effects: &mut Vec<Effect>,
     ) {
@@ -94,7 +94,7 @@ impl Replica {
 
     /// Sets the election stagger: `queues` queues, including this one, lost `leader` at once. It
     /// delays only members that rank behind others.
-    pub fn set_election_stagger(&mut self, leader: BrokerLife, queues: usize) {
+    pub fn set_election_stagger(&mut self, leader: BrokerIncarnation, queues: usize) {
         let queues = u32::try_from(queues).unwrap_or(u32::MAX);
         self.election_stagger =
             Some((leader, STAGGER_PER_QUEUE.saturating_mul(queues).min(STAGGER_MAX)));

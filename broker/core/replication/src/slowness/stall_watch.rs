@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::peer::StallReport;
 
 use super::stall_history::StallHistory;
@@ -54,7 +54,7 @@ pub struct DiskWaits {
 /// Another live broker.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchedPeer {
-    pub incarnation: BrokerLife,
+    pub incarnation: BrokerIncarnation,
     /// Whether its registration calls it slow.
     pub is_slow: bool,
 }
@@ -63,7 +63,7 @@ pub struct WatchedPeer {
 #[derive(Debug, Default)]
 pub struct StallWatch {
     polled_at: Option<Instant>,
-    peers: BTreeMap<BrokerLife, Peer>,
+    peers: BTreeMap<BrokerIncarnation, Peer>,
     sync: StallTimer,
     reads: StallTimer,
     /// The disk's stalls since this process started.
@@ -97,21 +97,21 @@ impl StallWatch {
     }
 
     /// Records that data arrived on the connection that this broker dialed.
-    pub fn record_data(&mut self, from: BrokerLife) {
+    pub fn record_data(&mut self, from: BrokerIncarnation) {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.data.record();
         }
     }
 
     /// Records the reply to a probe.
-    pub fn record_reply(&mut self, from: BrokerLife) {
+    pub fn record_reply(&mut self, from: BrokerIncarnation) {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.replies.record();
         }
     }
 
     /// Records a peer's count of its disk's stalls. The first count shows no new stall.
-    pub fn record_disk_stalls(&mut self, now: Instant, from: BrokerLife, count: u32) {
+    pub fn record_disk_stalls(&mut self, now: Instant, from: BrokerIncarnation, count: u32) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         let previous = peer.disk_stalls.replace(count);
         if previous.is_some_and(|previous| count > previous) {
@@ -136,7 +136,7 @@ impl StallWatch {
 
     /// The report to send to `peer`.
     #[must_use]
-    pub fn report(&self, now: Instant, peer: BrokerLife) -> StallReport {
+    pub fn report(&self, now: Instant, peer: BrokerIncarnation) -> StallReport {
         let history = self.peers.get(&peer).map(|one| &one.history);
         let series = history.and_then(|history| history.ongoing_series(now));
         // Count the others' stalls in the same period, which ends at the peer's latest stall.
@@ -157,7 +157,7 @@ impl StallWatch {
     /// The peers that are judged slow and are stalled now. Such a leader may be unable to hand
     /// over, so its followers should replace it.
     #[must_use]
-    pub fn stalled_slow_peers(&self, now: Instant) -> Vec<BrokerLife> {
+    pub fn stalled_slow_peers(&self, now: Instant) -> Vec<BrokerIncarnation> {
         let stalled = self.peers.iter().filter(|(_, peer)| peer.is_slow && peer.is_stalled(now));
         stalled.map(|(incarnation, _)| *incarnation).collect()
     }

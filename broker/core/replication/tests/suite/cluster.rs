@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{Committed, QueueState};
 use bellwether_log::EpochHistory;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation, Offset, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Incarnation, Offset, StoreId};
 use bellwether_protocol::peer::Position;
 use bellwether_replication::{
     Admit, CasOutcome, Effect, Event, ForceRequest, Identity, LogContents, LogState, Membership,
@@ -30,7 +30,7 @@ pub fn messages(log: &[(Epoch, Option<u64>)]) -> BTreeSet<u64> {
 pub struct Node {
     pub replica: Replica,
     pub log: Log,
-    pub life: BrokerLife,
+    pub life: BrokerIncarnation,
     /// The followers that it streams to.
     streams: BTreeSet<u32>,
     /// The offsets of the messages that it has appended as leader, and not yet confirmed.
@@ -106,7 +106,7 @@ impl Cluster {
         let identity = Identity { queue: queue(), member: member(broker), started: self.now };
         let mut replica = Replica::new(identity, Timing::default(), facts).unverified();
         replica.set_membership(&Membership { is_majority_live: true, ..Membership::default() });
-        let life = BrokerLife { broker: BrokerId(broker), incarnation: self.incarnation };
+        let life = BrokerIncarnation { broker: BrokerId(broker), incarnation: self.incarnation };
         let (streams, unconfirmed) = Default::default();
         self.nodes.insert(broker, Node { replica, log, life, streams, unconfirmed });
         self.inbox.push_back((broker, Event::Connected(true)));
@@ -331,7 +331,7 @@ impl Cluster {
         self.inbox.push_front((broker, Event::LogLost { store, why: "unusable".to_owned() }));
     }
 
-    fn install_snapshot(&mut self, broker: u32, from: BrokerLife) {
+    fn install_snapshot(&mut self, broker: u32, from: BrokerIncarnation) {
         let Some(leader) = self.leader().filter(|leader| leader.life == from) else { return };
         let at = leader.replica.log().high_watermark;
         let log = leader.log[..at.0 as usize].to_vec();
@@ -369,7 +369,7 @@ impl Cluster {
 }
 
 /// The receiver and the event of an effect that sends a frame.
-fn frame_of(from: BrokerLife, effect: &Effect) -> Option<(BrokerLife, Event)> {
+fn frame_of(from: BrokerIncarnation, effect: &Effect) -> Option<(BrokerIncarnation, Event)> {
     Some(match *effect {
         Effect::Subscribe { leader, subscription } => {
             (leader, Event::Subscribe { from, subscription })

@@ -10,7 +10,7 @@ use bellwether_coordinator::racks::Racks;
 use bellwether_coordinator::records::{QueueState, UnknownFields};
 use bellwether_log::EpochHistory;
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, Epoch, Incarnation, Member, Offset, QueueId, StoreId,
+    BrokerId, BrokerIncarnation, Epoch, Incarnation, Member, Offset, QueueId, StoreId,
 };
 use bellwether_protocol::peer::{NoPosition, Position, Subscription};
 use bellwether_replication::{
@@ -19,12 +19,18 @@ use bellwether_replication::{
 };
 use uuid::Uuid;
 
-pub fn incarnation(broker: u32) -> BrokerLife {
-    BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(u64::from(broker) * 100) }
+pub fn incarnation(broker: u32) -> BrokerIncarnation {
+    BrokerIncarnation {
+        broker: BrokerId(broker),
+        incarnation: Incarnation(u64::from(broker) * 100),
+    }
 }
 
-pub fn next_incarnation(broker: u32) -> BrokerLife {
-    BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(u64::from(broker) * 100 + 1) }
+pub fn next_incarnation(broker: u32) -> BrokerIncarnation {
+    BrokerIncarnation {
+        broker: BrokerId(broker),
+        incarnation: Incarnation(u64::from(broker) * 100 + 1),
+    }
 }
 
 pub fn member(broker: u32) -> Member {
@@ -208,7 +214,7 @@ impl Fixture {
     }
 
     /// Whether the replica admits a batch at `base` that `from` streams in `epoch`.
-    pub fn admits(&mut self, from: BrokerLife, epoch: u64, base: u64) -> Admit {
+    pub fn admits(&mut self, from: BrokerIncarnation, epoch: u64, base: u64) -> Admit {
         self.replica.admit(self.now, from, Epoch(epoch), Offset(base))
     }
 
@@ -301,7 +307,7 @@ impl Fixture {
 
     pub fn follower_subscribes(
         &mut self,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         epoch: Epoch,
         last_epoch: Option<u64>,
         log_end: u64,
@@ -342,7 +348,7 @@ impl Fixture {
     }
 
     /// Broker `from` replies that `member`, which is starting or stopped, has no log position.
-    pub fn receives_no_position(&mut self, from: BrokerLife, member: Member, stopped: bool) {
+    pub fn receives_no_position(&mut self, from: BrokerIncarnation, member: Member, stopped: bool) {
         let without = NoPosition { queue: queue(), member, stopped };
         self.handle(Event::NoPosition { from, without });
     }
@@ -436,7 +442,7 @@ impl Fixture {
         self.replica.serving_epoch()
     }
 
-    pub fn follows(&self) -> Option<(BrokerLife, Epoch)> {
+    pub fn follows(&self) -> Option<(BrokerIncarnation, Epoch)> {
         self.replica.followed_leader()
     }
 
@@ -457,7 +463,7 @@ impl Fixture {
         self.replica.lacks_min_isr(self.now)
     }
 
-    pub fn lease_members(&self) -> Option<Vec<BrokerLife>> {
+    pub fn lease_members(&self) -> Option<Vec<BrokerIncarnation>> {
         self.replica.lease_members()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Incarnation};
 use bellwether_protocol::peer::{DelayComparison, PeerDelay};
 use bellwether_replication::{
     Circumstances, DiskWaits, Judge, SlownessLimits, StallWatch, WatchedPeer,
@@ -124,8 +124,8 @@ impl Cluster {
     }
 }
 
-fn life(broker: usize) -> BrokerLife {
-    BrokerLife { broker: BrokerId(broker as u32), incarnation: Incarnation(1) }
+fn life(broker: usize) -> BrokerIncarnation {
+    BrokerIncarnation { broker: BrokerId(broker as u32), incarnation: Incarnation(1) }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::BrokerRole;
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 
 use super::TICK;
 
@@ -32,17 +32,17 @@ pub struct Declaration {
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     /// Each peer's last sign of life, and its role then.
-    heard: BTreeMap<BrokerLife, (Instant, BrokerRole)>,
+    heard: BTreeMap<BrokerIncarnation, (Instant, BrokerRole)>,
     /// The latest skip of each peer that has not caught up since.
-    skipped: BTreeMap<BrokerLife, Instant>,
+    skipped: BTreeMap<BrokerIncarnation, Instant>,
     /// When a declaration last waited for each peer, if that is at most two ticks ago.
-    awaited: BTreeMap<BrokerLife, Instant>,
+    awaited: BTreeMap<BrokerIncarnation, Instant>,
     /// When the latest declaration that changed something began.
     declared_at: Option<Instant>,
 }
 
 impl Peers {
-    pub fn on_heard(&mut self, now: Instant, peer: BrokerLife, role: BrokerRole) {
+    pub fn on_heard(&mut self, now: Instant, peer: BrokerIncarnation, role: BrokerRole) {
         self.heard.insert(peer, (now, role));
     }
 
@@ -50,8 +50,8 @@ impl Peers {
     pub fn begin(
         &mut self,
         declaration: Declaration,
-        mut peers: Vec<BrokerLife>,
-    ) -> Vec<BrokerLife> {
+        mut peers: Vec<BrokerIncarnation>,
+    ) -> Vec<BrokerIncarnation> {
         if !declaration.is_repeat {
             self.declared_at = Some(declaration.began);
         }
@@ -67,7 +67,12 @@ impl Peers {
         self.declared_at.is_some_and(|at| now.saturating_duration_since(at) <= time)
     }
 
-    pub fn waits_for(&mut self, now: Instant, peer: BrokerLife, declaration: Declaration) -> bool {
+    pub fn waits_for(
+        &mut self,
+        now: Instant,
+        peer: BrokerIncarnation,
+        declaration: Declaration,
+    ) -> bool {
         let Declaration { began, is_repeat } = declaration;
         let was_skipped = self.was_skipped(peer);
         if was_skipped && is_repeat {
@@ -92,21 +97,21 @@ impl Peers {
         true
     }
 
-    pub fn skip(&mut self, now: Instant, peer: BrokerLife) {
+    pub fn skip(&mut self, now: Instant, peer: BrokerIncarnation) {
         self.skipped.insert(peer, now);
     }
 
-    pub fn was_skipped(&self, peer: BrokerLife) -> bool {
+    pub fn was_skipped(&self, peer: BrokerIncarnation) -> bool {
         self.skipped.contains_key(&peer)
     }
 
-    pub fn on_caught_up(&mut self, peer: BrokerLife, asked_at: Instant) {
+    pub fn on_caught_up(&mut self, peer: BrokerIncarnation, asked_at: Instant) {
         if self.skipped.get(&peer).is_some_and(|skipped_at| asked_at >= *skipped_at) {
             self.skipped.remove(&peer);
         }
     }
 
-    pub fn awaited(&self) -> BTreeSet<BrokerLife> {
+    pub fn awaited(&self) -> BTreeSet<BrokerIncarnation> {
         self.awaited.keys().copied().collect()
     }
 
@@ -115,7 +120,7 @@ impl Peers {
         left.map(|(peer, _)| peer.broker).collect()
     }
 
-    pub fn forget_departed(&mut self, now: Instant, registered: &[BrokerLife]) {
+    pub fn forget_departed(&mut self, now: Instant, registered: &[BrokerIncarnation]) {
         self.heard
             .retain(|peer, (at, _)| registered.contains(peer) || now < *at + DEPARTED_PEER_TTL);
         self.skipped.retain(|peer, _| registered.contains(peer));

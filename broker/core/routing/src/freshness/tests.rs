@@ -4,16 +4,16 @@ use super::*;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
-const PEER: BrokerLife = broker(2);
-const OTHER: BrokerLife = broker(3);
+const PEER: BrokerIncarnation = broker(2);
+const OTHER: BrokerIncarnation = broker(3);
 
 const NOTHING_MISSED: PeerReport =
     PeerReport { role: BrokerRole::Serving, may_have_skipped: false, is_unregistered: false };
 const SKIPPED: PeerReport = PeerReport { may_have_skipped: true, ..NOTHING_MISSED };
 const UNREGISTERED: PeerReport = PeerReport { is_unregistered: true, ..SKIPPED };
 
-const fn broker(id: u32) -> BrokerLife {
-    BrokerLife { broker: BrokerId(id), incarnation: Incarnation(1) }
+const fn broker(id: u32) -> BrokerIncarnation {
+    BrokerIncarnation { broker: BrokerId(id), incarnation: Incarnation(1) }
 }
 
 /// A broker that hears its two peers and the coordinator, until a test changes `seen`.
@@ -80,7 +80,7 @@ impl Broker {
         self.now - began
     }
 
-    fn gets(&mut self, peer: BrokerLife, report: PeerReport) {
+    fn gets(&mut self, peer: BrokerIncarnation, report: PeerReport) {
         self.freshness.on_report(self.now, peer, self.now, report);
     }
 
@@ -161,7 +161,7 @@ fn hold_ends_once_every_peer_has_shown_that_nothing_is_missing() {
 fn new_incarnation_asks_about_its_predecessor_until_it_has_read_the_tree() {
     let mut broker = Broker::new();
     let first = broker.freshness.identity();
-    let second = first.map(|first| BrokerLife { incarnation: Incarnation(2), ..first });
+    let second = first.map(|first| BrokerIncarnation { incarnation: Incarnation(2), ..first });
     (broker.seen.incarnation, broker.seen.session) = (second, SessionState::Reading);
     broker.tick();
     assert_eq!(broker.freshness.identity(), first);

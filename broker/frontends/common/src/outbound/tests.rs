@@ -6,7 +6,7 @@ use std::time::Duration;
 use bellwether_admission::AddressPermit;
 use bellwether_log::{Enqueue, ForgetProducers, ProducerSequence, Record};
 use bellwether_protocol::error::Outcome;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Incarnation};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::topic_log;
 use bellwether_queue::{Admission, Queue};
@@ -33,7 +33,7 @@ struct Cluster {
 
 impl Leaders for Cluster {
     fn leader(&self, queue: QueueId) -> Leadership {
-        let incarnation = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+        let incarnation = BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) };
         match self.deleted.get() {
             true => Leadership::Deleted,
             false if self.stopped.get() == Some(queue) => Leadership::Stopped,

@@ -20,7 +20,7 @@ use bellwether_amqp::{Exception, Method, ReplyCode};
 use bellwether_cluster::relay::InboxBudget;
 use bellwether_protocol::client::{Binding, Request};
 use bellwether_protocol::error::ErrorCode;
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::{QueueName, RoutingKey, VirtualHost};
 use bellwether_protocol::partitions::next_rank;
 use bellwether_protocol::topic_log::session_of_queue;
@@ -53,7 +53,7 @@ pub struct Client {
     /// Sorts this connection's readers alike in the groups of all partitions.
     pub(super) rank: u64,
     /// The broker's incarnation when this connection opened its first reply queue.
-    pub(super) replies_since: Arc<OnceLock<Option<BrokerLife>>>,
+    pub(super) replies_since: Arc<OnceLock<Option<BrokerIncarnation>>>,
 }
 
 impl Client {

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::relay::RelayDialer;
 use bellwether_protocol::client::{Binding, ExchangeKind};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_routing::Route;
 use tokio::sync::Semaphore;
 
@@ -20,7 +20,7 @@ struct HeldDialer {
 
 #[async_trait]
 impl RelayDialer for HeldDialer {
-    async fn dial(&self, _to: BrokerLife) -> io::Result<Box<dyn Duplex>> {
+    async fn dial(&self, _to: BrokerIncarnation) -> io::Result<Box<dyn Duplex>> {
         let _allowed = self.allowed.acquire().await.map_err(io::Error::other)?;
         let (near, far) = tokio::io::duplex(64 * 1024);
         tokio::spawn(serve_relay(

@@ -8,7 +8,7 @@ use bellwether_coordinator::records::{
     BindingsRecord, NameRecord, QueueDefinition, QueueState, UnknownFields,
 };
 use bellwether_protocol::client::Binding;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Member, QueueId};
 use bellwether_shard::names::{QueueKind, ephemeral};
 
 use super::{Changes, QueueEntry, Tree, without_destination};
@@ -132,7 +132,7 @@ impl Tree {
     }
 
     /// Derives the states of the ephemeral queues that were read before their owner's registration.
-    pub(super) fn derive_states_of(&mut self, owner: BrokerLife, changes: &mut Changes) {
+    pub(super) fn derive_states_of(&mut self, owner: BrokerIncarnation, changes: &mut Changes) {
         let is_owned = |id: &QueueId| {
             QueueKind::of(*id).is_ephemeral() && ephemeral::broker(*id) == owner.broker
         };

@@ -52,8 +52,8 @@ async fn queue_quota_refuses_new_queues_until_there_is_capacity_but_allows_redec
     assert_eq!(world.declarations.refused_by_quota(), 1);
     world.set_quotas(|numbers| numbers.queues_max = 3);
     declares(&world, "c").await.unwrap();
-    let queues = world.catalog.quota_usage().into_iter().find(|one| one.of == NumberOf::Queues);
-    assert_eq!(queues, Some(Number { of: NumberOf::Queues, used: 3, most: 3 }));
+    let queues = world.catalog.quota_usage().into_iter().find(|one| one.of == QuotaKind::Queues);
+    assert_eq!(queues, Some(Number { of: QuotaKind::Queues, used: 3, most: 3 }));
 }
 
 /// A broker must not mistake a stale cache for free capacity.
@@ -124,7 +124,7 @@ async fn declarations_far_below_the_quota_do_not_wait_for_each_other() {
             .load(Ordering::Acquire),
         0
     );
-    let number = |used| Number { of: NumberOf::Queues, used, most: 10_000 };
+    let number = |used| Number { of: QuotaKind::Queues, used, most: 10_000 };
     assert!(is_far_from_limit(&number(8_900), 99) && !is_far_from_limit(&number(8_900), 100));
     assert!(
         !is_far_from_limit(&Number { most: 1_000, ..number(0) }, 0),

@@ -79,14 +79,14 @@ fn unclean_election_outcome(asked: &UncleanElection, now: &QueueState) -> Electi
 mod tests {
     use bellwether_coordinator::records::{Election, LeaderHistory, Trigger, UnknownFields};
     use bellwether_protocol::ids::{
-        BrokerId, BrokerLife, Epoch, Incarnation, Member, Offset, StoreId,
+        BrokerId, BrokerIncarnation, Epoch, Incarnation, Member, Offset, StoreId,
     };
     use uuid::Uuid;
 
     use super::*;
 
-    fn incarnation_of(broker: u32) -> BrokerLife {
-        BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(1) }
+    fn incarnation_of(broker: u32) -> BrokerIncarnation {
+        BrokerIncarnation { broker: BrokerId(broker), incarnation: Incarnation(1) }
     }
 
     fn state(epoch: u64, leader: u32, isr: &[u32]) -> QueueState {

@@ -6,7 +6,7 @@
 //! boundaries.
 
 use bellwether_log::{Batch, InvalidBatch};
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset};
 use bellwether_protocol::peer::AppendRun;
 use bellwether_replication::{Admit, Event};
 
@@ -20,7 +20,7 @@ impl ReplicatedLog {
     pub fn handle_append(
         &mut self,
         ctx: &mut ShardContext,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         run: AppendRun,
     ) -> Option<Event> {
         if self.is_installing() {
@@ -73,7 +73,7 @@ impl ReplicatedLog {
     pub fn check_durable_report(
         &self,
         ctx: &mut ShardContext,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         epoch: Epoch,
         end: Offset,
     ) -> Event {
@@ -92,7 +92,7 @@ impl ReplicatedLog {
 }
 
 /// Stops the replica after an invalid batch. Fetching again would return the same batch.
-fn invalid_batch_event(leader: BrokerLife, base: Offset, invalid: &InvalidBatch) -> Event {
+fn invalid_batch_event(leader: BrokerIncarnation, base: Offset, invalid: &InvalidBatch) -> Event {
     let why = format!(
         "its leader, broker {}, streamed an invalid batch at {base}: {invalid}. The batch was \
          discarded, and this replica is stopped until this broker is restarted; first find out \

@@ -1,7 +1,7 @@
 //! The log's part in follower reads: which followers may serve readers, and the traffic counters
 //! that they pass to their leader.
 
-use bellwether_protocol::ids::{BrokerLife, Epoch};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch};
 use bellwether_protocol::peer::ReaderTraffic;
 
 use super::ReplicatedLog;
@@ -9,13 +9,13 @@ use crate::telemetry::metrics::queues::QueueCounters;
 
 impl ReplicatedLog {
     /// The followed leader and its epoch, if this replica may serve readers.
-    pub fn readable_under(&self) -> Option<(BrokerLife, Epoch)> {
+    pub fn readable_under(&self) -> Option<(BrokerIncarnation, Epoch)> {
         let is_stalled = |epoch| self.is_being_replaced() || self.is_paused_in(epoch);
         self.replica.readable_under().filter(|(_, epoch)| !is_stalled(*epoch))
     }
 
     /// Whether this leader streams to `follower` and has it in the ISR.
-    pub fn has_in_sync_follower(&self, follower: BrokerLife) -> bool {
+    pub fn has_in_sync_follower(&self, follower: BrokerIncarnation) -> bool {
         let (Some(term), Some((state, _))) = (&self.term, self.replica.state()) else {
             return false;
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bellwether_journal::ReadResult;
 use bellwether_log::Batch;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Offset, OffsetRange};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Offset, OffsetRange};
 use bellwether_protocol::peer::{AppendRun, PeerFrame};
 use bellwether_replication::Event;
 
@@ -23,7 +23,7 @@ const MISSED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The followers of one leader term.
 #[derive(Default)]
 pub(super) struct Followers {
-    streams: BTreeMap<BrokerLife, Stream>,
+    streams: BTreeMap<BrokerIncarnation, Stream>,
     /// For each follower that started from an empty log, the log end at that time. At most one
     /// entry per broker with a replica.
     rebuild_until: BTreeMap<BrokerId, Offset>,
@@ -34,16 +34,16 @@ pub(super) struct Followers {
 }
 
 impl Followers {
-    pub fn lease_grants(&self, follower: &BrokerLife) -> Option<Arc<LeaseGrants>> {
+    pub fn lease_grants(&self, follower: &BrokerIncarnation) -> Option<Arc<LeaseGrants>> {
         self.streams.get(follower)?.lease_grants.clone()
     }
 
-    pub fn contains(&self, follower: &BrokerLife) -> bool {
+    pub fn contains(&self, follower: &BrokerIncarnation) -> bool {
         self.streams.contains_key(follower)
     }
 
     /// The ticket of the pending disk read for a follower.
-    pub fn read_ticket(&mut self, follower: &BrokerLife) -> Option<&mut Option<u64>> {
+    pub fn read_ticket(&mut self, follower: &BrokerIncarnation) -> Option<&mut Option<u64>> {
         self.streams.get_mut(follower).map(|stream| &mut stream.reading)
     }
 
@@ -77,7 +77,7 @@ impl ReplicatedLog {
     pub(super) fn begin_stream(
         &mut self,
         ctx: &mut ShardContext,
-        to: BrokerLife,
+        to: BrokerIncarnation,
         from: Offset,
     ) -> Option<Event> {
         let prefers_snapshot = self.is_snapshot_cheaper(ctx, from, MISSED_BYTES_MAX);
@@ -157,13 +157,13 @@ impl ReplicatedLog {
         }
     }
 
-    pub(super) fn end_stream(&mut self, to: BrokerLife) {
+    pub(super) fn end_stream(&mut self, to: BrokerIncarnation) {
         if let Some(term) = &mut self.term {
             term.followers.streams.remove(&to);
         }
     }
 
-    pub fn on_peer_outbox_drained(&mut self, ctx: &mut ShardContext, peer: BrokerLife) {
+    pub fn on_peer_outbox_drained(&mut self, ctx: &mut ShardContext, peer: BrokerIncarnation) {
         if let Some(stream) =
             self.term.as_mut().and_then(|term| term.followers.streams.get_mut(&peer))
             && std::mem::take(&mut stream.full)
@@ -176,7 +176,7 @@ impl ReplicatedLog {
     pub fn stream_to_followers(&mut self, ctx: &mut ShardContext) {
         let Some(term) = &mut self.term else { return };
         let tell = std::mem::take(&mut term.followers.high_watermark_moved);
-        let followers: Vec<BrokerLife> = term.followers.streams.keys().copied().collect();
+        let followers: Vec<BrokerIncarnation> = term.followers.streams.keys().copied().collect();
         for follower in followers {
             self.stream_to(ctx, follower);
             if tell {
@@ -185,7 +185,7 @@ impl ReplicatedLog {
         }
     }
 
-    fn stream_to(&mut self, ctx: &mut ShardContext, to: BrokerLife) {
+    fn stream_to(&mut self, ctx: &mut ShardContext, to: BrokerIncarnation) {
         let end = ctx.logs.end(self.id);
         let bytes_max = self.read_bytes_max(ctx.stream_bytes_max());
         loop {
@@ -230,7 +230,7 @@ impl ReplicatedLog {
     pub fn send_batches(
         &mut self,
         ctx: &mut ShardContext,
-        to: BrokerLife,
+        to: BrokerIncarnation,
         batches: &[Batch],
     ) -> bool {
         let high_watermark = self.replica.log().high_watermark;
@@ -261,7 +261,7 @@ impl ReplicatedLog {
         stream.next > before
     }
 
-    fn send_high_watermark(&mut self, ctx: &mut ShardContext, to: BrokerLife) {
+    fn send_high_watermark(&mut self, ctx: &mut ShardContext, to: BrokerIncarnation) {
         let high_watermark = self.replica.log().high_watermark;
         let Some(term) = &mut self.term else { return };
         let epoch = term.epoch();

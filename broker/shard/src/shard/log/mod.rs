@@ -53,7 +53,7 @@ pub(super) use availability::retryable_for_amqp;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{QueueDefinition, QueueState};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Offset, QueueId};
 use bellwether_protocol::names::QueueName;
 use bellwether_queue::Queue;
 use bellwether_replication::{Event, ForceError, Membership, Replica};
@@ -226,7 +226,7 @@ impl ReplicatedLog {
     }
 
     /// See [`Replica::mark_live`].
-    pub fn mark_live(&mut self, incarnation: BrokerLife) {
+    pub fn mark_live(&mut self, incarnation: BrokerIncarnation) {
         self.replica.mark_live(incarnation);
     }
 
@@ -234,7 +234,7 @@ impl ReplicatedLog {
         self.replica.set_slow_brokers(brokers);
     }
 
-    pub fn set_election_stagger(&mut self, leader: BrokerLife, queues: usize) {
+    pub fn set_election_stagger(&mut self, leader: BrokerIncarnation, queues: usize) {
         self.replica.set_election_stagger(leader, queues);
     }
 

@@ -8,7 +8,7 @@ mod salvage;
 
 use bellwether_log::{Batch, EpochHistory};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset, OffsetRange};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_queue::{OffsetSet, Queue};
 use bellwether_replication::Event;
@@ -128,7 +128,7 @@ impl ReplicatedLog {
     pub(super) fn fetch_snapshot(
         &mut self,
         ctx: &mut ShardContext,
-        leader: BrokerLife,
+        leader: BrokerIncarnation,
         epoch: Epoch,
     ) {
         if self.is_being_salvaged() {

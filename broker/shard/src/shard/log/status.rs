@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use bellwether_coordinator::records::{Committed, QueueState};
 use bellwether_protocol::client::{
-    CopyHealth, CopyRole, CopyStatus, DeliveredRun, QueueCounts, ReplicaEvidence, Settlement,
+    DeliveredRun, FollowerHealth, QueueCounts, ReplicaDetail, ReplicaEvidence, ReplicaRole,
+    Settlement,
 };
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerLife, Offset, OffsetRange};
+use bellwether_protocol::ids::{BrokerIncarnation, Offset, OffsetRange};
 use bellwether_replication::{Event, ForceError, LogContents};
 use tokio::sync::oneshot;
 
@@ -47,10 +48,10 @@ impl ElectionTrigger {
 }
 
 impl ReplicatedLog {
-    pub fn replica_status(&self, ctx: &ShardContext) -> CopyStatus {
+    pub fn replica_status(&self, ctx: &ShardContext) -> ReplicaDetail {
         let (replica, log) = (&self.replica, self.replica.log());
         let counts = self.machine.counts();
-        let others = replica.members(ctx.now).into_iter().map(|health| CopyHealth {
+        let others = replica.members(ctx.now).into_iter().map(|health| FollowerHealth {
             member: health.member,
             in_sync: health.in_sync,
             gone: health.failed,
@@ -59,7 +60,7 @@ impl ReplicatedLog {
         let time = self.machine.time_ms();
         let why =
             self.corruption.description().or(replica.stop_reason()).or(replica.disk_trouble());
-        CopyStatus {
+        ReplicaDetail {
             member: replica.member(),
             role: self.role(),
             why: replica.verification_wait().or(self.with_set_aside_wait(why)),
@@ -85,22 +86,22 @@ impl ReplicatedLog {
         self.replica.evidence_for_operator()
     }
 
-    fn role(&self) -> CopyRole {
+    fn role(&self) -> ReplicaRole {
         let replica = &self.replica;
         if replica.stop_reason().is_some() {
-            CopyRole::Stopped
+            ReplicaRole::Stopped
         } else if replica.awaits_snapshot() {
-            CopyRole::Fetches
+            ReplicaRole::Fetches
         } else if replica.serving_epoch().is_some() && self.is_serving() {
-            CopyRole::Serves
+            ReplicaRole::Serves
         } else if replica.is_leading() {
-            CopyRole::Leads
+            ReplicaRole::Leads
         } else if replica.is_candidate() {
-            CopyRole::Stands
+            ReplicaRole::Stands
         } else if replica.followed_leader().is_some() {
-            CopyRole::Follows
+            ReplicaRole::Follows
         } else {
-            CopyRole::Waits
+            ReplicaRole::Waits
         }
     }
 
@@ -254,7 +255,7 @@ impl ReplicatedLog {
     }
 
     /// Records the election's cause if the proposed state makes this broker leader.
-    pub(super) fn note_trigger(&mut self, asked: &QueueState, me: Option<BrokerLife>) {
+    pub(super) fn note_trigger(&mut self, asked: &QueueState, me: Option<BrokerIncarnation>) {
         if self.term.is_some() || asked.leader.is_none() || asked.leader != me {
             return;
         }

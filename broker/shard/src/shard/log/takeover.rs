@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
 use bellwether_log::Attached;
-use bellwether_protocol::ids::{BrokerLife, Epoch};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch};
 
 use super::ReplicatedLog;
 use crate::shard::context::ShardContext;
@@ -65,7 +65,7 @@ pub(super) struct Takeover {
     /// How many more were counted because a stream's followers serve them.
     returned_to_followers: u32,
     /// The brokers that have not answered.
-    relays: Vec<BrokerLife>,
+    relays: Vec<BrokerIncarnation>,
     /// A broker was given up, and may return with consumers.
     lost_relay: bool,
 }
@@ -148,7 +148,7 @@ impl ReplicatedLog {
         }
     }
 
-    pub fn on_relay_answer(&mut self, epoch: Epoch, broker: BrokerLife, answered: bool) {
+    pub fn on_relay_answer(&mut self, epoch: Epoch, broker: BrokerIncarnation, answered: bool) {
         if self.term.as_ref().is_some_and(|term| term.epoch() == epoch)
             && let Some(awaited) = self.takeover_mut()
         {
@@ -232,7 +232,7 @@ impl ReplicatedLog {
 }
 
 impl Takeover {
-    fn give_up_relays(&mut self, is_gone: impl Fn(BrokerLife) -> bool) {
+    fn give_up_relays(&mut self, is_gone: impl Fn(BrokerIncarnation) -> bool) {
         let before = self.relays.len();
         self.relays.retain(|broker| !is_gone(*broker));
         self.lost_relay |= self.relays.len() < before;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use bellwether_protocol::ids::{BrokerLife, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Offset};
 
 use super::ReplicatedLog;
 use crate::cluster_time::Timeline;
@@ -24,11 +24,11 @@ impl ReplicatedLog {
         &mut self.applying_from_disk
     }
 
-    pub fn stream_ticket(&mut self, follower: BrokerLife) -> &mut Option<u64> {
+    pub fn stream_ticket(&mut self, follower: BrokerIncarnation) -> &mut Option<u64> {
         self.term.as_mut().unwrap().followers.read_ticket(&follower).unwrap()
     }
 
-    pub fn lease_grants(&self, follower: BrokerLife) -> Arc<LeaseGrants> {
+    pub fn lease_grants(&self, follower: BrokerIncarnation) -> Arc<LeaseGrants> {
         self.term().followers.lease_grants(&follower).unwrap()
     }
 

@@ -28,7 +28,7 @@ fn start(journal: Journal) -> (Logs, JournalThread) {
 }
 
 fn epoch_start() -> Record {
-    let leader = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+    let leader = BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) };
     Record::EpochStart { leader, time_ms: 1 }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::peer::{PeerFrame, ReadGrant, ReaderCounts, ReaderReport};
 
 use super::attach::append_barrier;
@@ -22,7 +22,7 @@ const MOVE_DURATION: Duration = GRANT_DURATION.saturating_add(Duration::from_sec
 #[derive(Default)]
 pub(super) struct RemoteReaders {
     /// At most one entry per in-sync follower.
-    followers: BTreeMap<BrokerLife, Reported>,
+    followers: BTreeMap<BrokerIncarnation, Reported>,
     /// Readers may be between two replicas until then.
     moving_until: Option<Instant>,
 }
@@ -66,7 +66,7 @@ impl RemoteReaders {
         &mut self,
         log: &mut ReplicatedLog,
         ctx: &ShardContext,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         report: ReaderReport,
     ) {
         if report.epoch != log.term().epoch() {
@@ -144,7 +144,7 @@ impl RemoteReaders {
 /// A follower whose connection has closed needs no answer, because it closes its readers anyway.
 pub fn answer_report(
     ctx: &ShardContext,
-    to: BrokerLife,
+    to: BrokerIncarnation,
     report: &ReaderReport,
     grant: Option<ReadGrant>,
 ) {

@@ -12,7 +12,7 @@ use bellwether_protocol::client::{
     StreamReport,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::names::QueueName;
 use bellwether_protocol::peer::ReaderReport;
@@ -213,7 +213,7 @@ impl Service for Stream {
         &mut self,
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         report: ReaderReport,
     ) {
         self.remote.on_report(log, ctx, from, report);

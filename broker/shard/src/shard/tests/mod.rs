@@ -62,7 +62,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, ClusterId, Epoch, Incarnation, Member, StoreId,
+    BrokerId, BrokerIncarnation, ClusterId, Epoch, Incarnation, Member, StoreId,
 };
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_protocol::peer::{NoPosition, PeerFrame};
@@ -91,8 +91,8 @@ use crate::telemetry::metrics::Metrics;
 /// The timeout for every wait. A test that reaches it has failed.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn incarnation(broker: u32) -> BrokerLife {
-    BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(1) }
+fn incarnation(broker: u32) -> BrokerIncarnation {
+    BrokerIncarnation { broker: BrokerId(broker), incarnation: Incarnation(1) }
 }
 
 fn member(broker: u32) -> Member {
@@ -110,12 +110,12 @@ struct SentFrames(
 );
 
 impl PeerSender for SentFrames {
-    fn to_leader(&self, _to: BrokerLife, frame: PeerFrame) -> bool {
+    fn to_leader(&self, _to: BrokerIncarnation, frame: PeerFrame) -> bool {
         self.0.lock().unwrap().push(frame);
         true
     }
 
-    fn to_follower(&self, _to: BrokerLife, frame: PeerFrame) -> SendOutcome {
+    fn to_follower(&self, _to: BrokerIncarnation, frame: PeerFrame) -> SendOutcome {
         if self.1.load(Relaxed) && matches!(frame, PeerFrame::Append(_)) {
             return SendOutcome::Full;
         }
@@ -130,7 +130,7 @@ impl PeerSender for SentFrames {
 
     fn fetch_snapshot(
         &self,
-        _from: BrokerLife,
+        _from: BrokerIncarnation,
         _queue: QueueId,
         _epoch: Epoch,
         _fetch: u64,
@@ -141,10 +141,16 @@ impl PeerSender for SentFrames {
 
 /// Records the brokers that a new leader asks for their consumers. A test supplies the answers.
 #[derive(Default)]
-struct AskedRelays(Mutex<Vec<BrokerLife>>);
+struct AskedRelays(Mutex<Vec<BrokerIncarnation>>);
 
 impl RelayPort for AskedRelays {
-    fn await_consumers(&self, broker: BrokerLife, _: QueueId, _: BrokerLife, _: Epoch) {
+    fn await_consumers(
+        &self,
+        broker: BrokerIncarnation,
+        _: QueueId,
+        _: BrokerIncarnation,
+        _: Epoch,
+    ) {
         self.0.lock().unwrap().push(broker);
     }
 }
@@ -158,7 +164,7 @@ struct RecordingStateStore {
 
 #[async_trait]
 impl QueueStateStore for RecordingStateStore {
-    async fn cas(&self, _: BrokerLife, _: QueueId, _: Version, _: QueueState) -> CasOutcome {
+    async fn cas(&self, _: BrokerIncarnation, _: QueueId, _: Version, _: QueueState) -> CasOutcome {
         std::future::pending().await
     }
 

@@ -86,7 +86,7 @@ async fn replica_resubscribes_after_installing_a_snapshot() {
     assert!(world.fetches(of_an_empty_queue()));
     let before = world.subscription().number;
     world.shard.handle_input(ShardInput::Incarnation(None));
-    world.shard.handle_input(ShardInput::Incarnation(Some(BrokerLife {
+    world.shard.handle_input(ShardInput::Incarnation(Some(BrokerIncarnation {
         incarnation: Incarnation(2),
         ..incarnation(1)
     })));

@@ -36,7 +36,7 @@ impl Injector {
         driver.declare_queue(QUEUE, 3, None).await?;
         self.cluster.whole(&[QUEUE]).await?;
         // The balancer would otherwise move the backlog to a broker with space.
-        let mut pin = bellwether_client::PlacementChange::default();
+        let mut pin = bellwether_client::admin::PlacementChange::default();
         pin.pin = Some(true);
         driver.client().place_queue(QUEUE, pin).await?;
         let replicas = driver.describe(QUEUE).await?.replicas;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use bellwether_client::Drain;
+use bellwether_client::admin::Drain;
 use bellwether_integration_tests::checker::Violation;
 use bellwether_integration_tests::faults::{Fault, FaultKind, Injection, PROGRESS_WITHIN};
 use bellwether_integration_tests::recorder::Impairment;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use bellwether_client::{BrokerId, Drain};
+use bellwether_client::BrokerId;
+use bellwether_client::admin::Drain;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::faults::{FaultKind, Injection};
 

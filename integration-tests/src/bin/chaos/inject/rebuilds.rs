@@ -85,7 +85,7 @@ impl Injector {
         }
         self.cluster.back_up_zookeeper(BACKUP).await?;
         // This write makes the copy outdated even if nothing else changes.
-        self.drain(victim, Some(bellwether_client::Drain::Leaderships)).await?;
+        self.drain(victim, Some(bellwether_client::admin::Drain::Leaderships)).await?;
         self.drain(victim, None).await?;
         // A change in the last second before everything fails together may go unnoticed.
         tokio::time::sleep(lasts + Duration::from_secs(1)).await;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use bellwether_log::{Batch, Enqueue, ProducerSequence, Record, RemovalReason, SettleKind};
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, Epoch, Incarnation, Offset, OffsetRange, QueueId, Seq,
+    BrokerId, BrokerIncarnation, Epoch, Incarnation, Offset, OffsetRange, QueueId, Seq,
 };
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
@@ -94,7 +94,7 @@ fn range(first: u64, end: u64) -> OffsetRange {
 
 /// The records of a short queue history, each with the name of its seed file.
 fn records() -> Vec<(&'static str, Record)> {
-    let leader = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(7) };
+    let leader = BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(7) };
     let enqueue = |producer, count: u64| {
         let messages = (0..count).map(|number| (None, Bytes::from(format!("message {number}"))));
         Record::Enqueue(Enqueue {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation, Offset};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Incarnation, Offset};
 use bellwether_replication::Event;
 
 use crate::cluster::{Cluster, Log, messages};
@@ -20,7 +20,7 @@ struct Restart {
 impl Restart {
     /// The `early` brokers stop, the leader writes `last`, and then all others stop in order.
     fn after(min_isr: u8, early: &[u32], last: Option<u64>) -> Restart {
-        let leader = Some(BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) });
+        let leader = Some(BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) });
         let declared = QueueState { leader, min_isr, ..state(1, None, &[1, 2, 3]) };
         let mut cluster = Cluster::new(declared, Incarnation(1));
         for broker in 1..=3 {
@@ -31,7 +31,8 @@ impl Restart {
         let mut logs = BTreeMap::new();
         for broker in early {
             logs.insert(*broker, cluster.nodes.remove(broker).unwrap().log);
-            let incarnation = BrokerLife { broker: BrokerId(*broker), incarnation: Incarnation(1) };
+            let incarnation =
+                BrokerIncarnation { broker: BrokerId(*broker), incarnation: Incarnation(1) };
             cluster.send(1, Event::SessionExpired { incarnation });
         }
         cluster.write(last);

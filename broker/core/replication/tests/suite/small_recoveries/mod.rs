@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation, Offset};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Incarnation, Offset};
 use bellwether_replication::Event;
 
 use crate::cluster::{Cluster, Log, messages};
@@ -104,7 +104,7 @@ fn starts(brokers: &[u32]) -> Vec<Vec<(u32, Disk)>> {
 
 impl Outage {
     fn new(brokers: &[u32], min_isr: u8, early: EarlyStop, is_orderly: bool) -> Outage {
-        let leader = Some(BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) });
+        let leader = Some(BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) });
         let replicas = brokers.iter().copied().map(BrokerId).collect();
         let declared = QueueState { leader, replicas, min_isr, ..state(1, None, brokers) };
         let mut cluster = Cluster::new(declared, Incarnation(1));
@@ -122,7 +122,7 @@ impl Outage {
         if early == EarlyStop::AfterLastMessage {
             stopped = cluster.nodes.pop_last();
             let broker = BrokerId(brokers[brokers.len() - 1]);
-            let incarnation = BrokerLife { broker, incarnation: Incarnation(1) };
+            let incarnation = BrokerIncarnation { broker, incarnation: Incarnation(1) };
             cluster.send(1, Event::SessionExpired { incarnation });
         }
         let committed = cluster.committed();

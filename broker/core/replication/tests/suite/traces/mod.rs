@@ -7,7 +7,7 @@ use std::fs;
 use std::time::Duration;
 
 use bellwether_coordinator::racks::Racks;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation, Offset};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Incarnation, Offset};
 use bellwether_replication::Event;
 
 use crate::cluster::{Cluster, Node};
@@ -34,7 +34,7 @@ fn traces_are_current() {
 
 fn replay(trace: &str) -> String {
     let mut first = state(1, None, &[1, 2, 3]);
-    first.leader = Some(BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) });
+    first.leader = Some(BrokerIncarnation { broker: BrokerId(1), incarnation: Incarnation(1) });
     let cluster = Cluster::new(first, Incarnation(1));
     let mut script = Script { cluster, crashed: BTreeMap::new() };
     let mut lines = Vec::new();

@@ -17,7 +17,7 @@ use std::time::Instant;
 use bellwether_coordinator::records::FEATURE_LEVEL_FOLLOWER_READS;
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::peer::ReadGrant;
 use bellwether_protocol::stream::ReadTerms;
 use bellwether_replication::Event;
@@ -127,7 +127,7 @@ impl FollowerReads {
         &mut self,
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
-        from: BrokerLife,
+        from: BrokerIncarnation,
         number: u64,
         grant: Option<ReadGrant>,
     ) -> Option<Event> {
@@ -279,7 +279,7 @@ fn is_isr_member(log: &ReplicatedLog) -> bool {
 }
 
 /// An older leader would close the peer connection on a report.
-fn accepts_reports(ctx: &ShardContext, leader: BrokerLife) -> bool {
+fn accepts_reports(ctx: &ShardContext, leader: BrokerIncarnation) -> bool {
     let record = ctx.brokers.brokers.iter().find(|record| record.incarnation == leader);
     record.is_some_and(|record| record.feature_level >= FEATURE_LEVEL_FOLLOWER_READS)
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset};
 use bellwether_protocol::peer::{PeerFrame, ReadGrant, ReaderCounts, ReaderReport};
 
 use crate::shard::context::ShardContext;
@@ -24,7 +24,7 @@ const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const LEASE_DURATION: Duration = GRANT_DURATION.saturating_sub(Duration::from_millis(500));
 
 pub(super) struct Session {
-    leader: BrokerLife,
+    leader: BrokerIncarnation,
     term: DeliveryTerm,
     grants: Arc<LeaseGrants>,
     expires_at: Instant,
@@ -35,7 +35,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub fn new(leader: BrokerLife, epoch: Epoch, now: Instant) -> Session {
+    pub fn new(leader: BrokerIncarnation, epoch: Epoch, now: Instant) -> Session {
         let grants = Arc::new(LeaseGrants::none_at(now));
         let term = DeliveryTerm { epoch, lease: Lease::of_follower(Arc::clone(&grants)) };
         let expires_at = now + LEASE_DURATION;
@@ -87,7 +87,12 @@ impl Session {
     }
 
     /// Stores an answer, and returns whether it belongs to the report in flight.
-    pub fn on_answer(&mut self, from: BrokerLife, number: u64, grant: Option<ReadGrant>) -> bool {
+    pub fn on_answer(
+        &mut self,
+        from: BrokerIncarnation,
+        number: u64,
+        grant: Option<ReadGrant>,
+    ) -> bool {
         let is_awaited = from == self.leader && self.in_flight == Some((number, None));
         if is_awaited {
             self.in_flight = Some((number, grant));
