@@ -103,7 +103,6 @@ mod groups;
 #[doc(hidden)]
 pub mod leftovers;
 mod link;
-mod lock;
 mod login;
 mod message;
 mod operations;

@@ -10,10 +10,10 @@ use bellwether_protocol::client::Withheld;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::QueueName;
 use futures::stream::{BoxStream, Stream, StreamExt, unfold};
+use parking_lot::Mutex;
 use tokio::sync::broadcast::{self, error::RecvError};
 
 use crate::Client;
-use crate::lock::Locked;
 
 /// How far a listener may fall behind.
 const EVENTS_MAX: usize = 256;
@@ -175,9 +175,9 @@ impl std::fmt::Debug for Events {
 pub(crate) struct Monitor {
     /// It changes with each message, and the others with each batch.
     sent: AtomicU64,
-    pub(crate) counters: Locked<Counters>,
+    pub(crate) counters: Mutex<Counters>,
     blocked_producers: AtomicU64,
-    leaders: Locked<HashMap<QueueName, BrokerId>>,
+    leaders: Mutex<HashMap<QueueName, BrokerId>>,
     events: OnceLock<broadcast::Sender<Event>>,
 }
 

@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use bellwether_protocol::client::Deliver;
 use bellwether_protocol::deduplication::{ReceivedIds, ReceivedMarks, may_have_marks};
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use crate::lock::Locked;
 use crate::message::Message;
 
 /// A full record takes about 640 KiB. Beyond it, every publish counts as a retry and is stored.
@@ -17,7 +17,7 @@ const IDS_MAX: usize = 114_000;
 const SPARE_MARKS: usize = 10_000;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Received(Arc<Locked<Records>>);
+pub(crate) struct Received(Arc<Mutex<Records>>);
 
 #[derive(Debug)]
 struct Records {
@@ -28,7 +28,7 @@ struct Records {
 impl Default for Received {
     fn default() -> Received {
         let records = Records { ids: ReceivedIds::new(IDS_MAX), marks: ReceivedMarks::default() };
-        Received(Arc::new(Locked::new(records)))
+        Received(Arc::new(Mutex::new(records)))
     }
 }
 

@@ -10,9 +10,8 @@ use bellwether_tls::tokio_rustls::client::TlsStream;
 use bellwether_tls::{
     Files, Side, TlsError, client_config, explain, revocations, roots, system_roots,
 };
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
-
-use crate::lock::Locked;
 
 /// TLS settings for broker connections. By default the client trusts the system's CAs, presents no
 /// certificate, and verifies each broker against the host name used to reach it.
@@ -85,7 +84,7 @@ impl TlsOptions {
             None => Some(system_roots()?),
         };
         let config = self.read(system.as_ref())?;
-        Ok(TlsContext { options: self, name, system, config: Locked::new(config) })
+        Ok(TlsContext { options: self, name, system, config: Mutex::new(config) })
     }
 
     fn read(&self, system: Option<&RootCertStore>) -> Result<Arc<ClientConfig>, TlsError> {
@@ -113,7 +112,7 @@ pub(crate) struct TlsContext {
     /// The system's root certificates, loaded once because they span many files.
     system: Option<RootCertStore>,
     /// Built from the last valid set of files.
-    config: Locked<Arc<ClientConfig>>,
+    config: Mutex<Arc<ClientConfig>>,
 }
 
 /// Why a TLS connection failed.

@@ -1,11 +1,12 @@
 //! A trace collector that accepts OTLP over HTTP and keeps the spans.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::KeyValue;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream};
 use tokio::net::{TcpListener, TcpStream};
@@ -59,7 +60,7 @@ impl Collector {
     /// The spans received so far.
     #[must_use]
     pub fn spans(&self) -> Vec<Span> {
-        self.spans.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.spans.lock().clone()
     }
 }
 
@@ -73,7 +74,7 @@ async fn serve(socket: TcpStream, spans: Arc<Mutex<Vec<Span>>>) {
     let mut socket = BufStream::new(socket);
     loop {
         match request(&mut socket).await {
-            Ok(Some(taken)) => spans.lock().unwrap_or_else(PoisonError::into_inner).extend(taken),
+            Ok(Some(taken)) => spans.lock().extend(taken),
             Ok(None) => return,
             Err(error) => {
                 eprintln!("the collector received an invalid request: {error:#}");

@@ -1,11 +1,12 @@
 //! The outage probe: an AMQP publisher on each broker that measures the pauses of its confirms,
 //! beside an application on each broker that keeps declaring and binding (guarantee G29).
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bellwether_amqp::{BasicProperties, Field, Table};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tracing::debug;
 
@@ -85,8 +86,8 @@ impl OutageProbe {
     /// One reading for each endpoint, which includes a pause that still lasts.
     #[must_use]
     pub fn readings(&self) -> Vec<Reading> {
-        let read = |publisher| {
-            let Publisher { reading, waiting_since } = *lock(publisher);
+        let read = |publisher: &Mutex<Publisher>| {
+            let Publisher { reading, waiting_since } = *publisher.lock();
             Reading { longest_pause: reading.longest_pause.max(waiting_since.elapsed()), ..reading }
         };
         self.publishers.iter().map(|publisher| read(publisher)).collect()
@@ -106,11 +107,11 @@ async fn keep_publishing(endpoint: Endpoint, publisher: Arc<Mutex<Publisher>>) {
             Ok(connection) => {
                 let Err(error) = publish(connection, &publisher).await;
                 debug!(%error, "a publish of the outage probe failed");
-                lock(&publisher).reading.failures += 1;
+                publisher.lock().reading.failures += 1;
             }
             Err(error) => {
                 debug!(%error, "a broker refused the outage probe");
-                let mut publisher = lock(&publisher);
+                let mut publisher = publisher.lock();
                 publisher.end_pause();
                 publisher.reading.refusals += 1;
             }
@@ -128,7 +129,7 @@ async fn publish(
     loop {
         connection.publish_confirmed(&route, &BasicProperties::default(), b"probe").await?;
         {
-            let mut publisher = lock(publisher);
+            let mut publisher = publisher.lock();
             publisher.end_pause();
             publisher.reading.confirms += 1;
         }
@@ -140,7 +141,7 @@ async fn publish(
 async fn keep_declaring(endpoint: Endpoint, publisher: Arc<Mutex<Publisher>>) {
     loop {
         match declare(&endpoint).await {
-            Ok(()) => lock(&publisher).reading.declarations += 1,
+            Ok(()) => publisher.lock().reading.declarations += 1,
             Err(error) => debug!(%error, "a declaration of the outage probe failed"),
         }
         tokio::time::sleep(DECLARE_INTERVAL).await;
@@ -156,10 +157,6 @@ async fn declare(endpoint: &Endpoint) -> Result<()> {
     connection.bind(EXCHANGE, &name, &name).await?;
     connection.delete_queue(&name).await?;
     connection.close().await
-}
-
-fn lock(publisher: &Mutex<Publisher>) -> MutexGuard<'_, Publisher> {
-    publisher.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Reading {

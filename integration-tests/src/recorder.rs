@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use parking_lot::{Mutex, MutexGuard};
 
 pub use amqp::{AmqpFlow, Impairment};
 
@@ -401,7 +401,7 @@ impl Recorder {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // The history is still worth checking after a task has panicked.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -2,11 +2,12 @@
 //! address that a request came from.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bellwether_client::admin::UserName;
 use bellwether_client::{Client, ConnectError, Producer, VirtualHost};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 
 use crate::gateway::{Gateway, Identity, Peer};
@@ -54,11 +55,11 @@ pub(crate) struct IdleProducers(Arc<Mutex<Vec<Producer>>>);
 
 impl IdleProducers {
     pub fn take(&self) -> Option<Producer> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).pop()
+        self.0.lock().pop()
     }
 
     pub fn put(&self, producer: Producer) {
-        let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.0.lock();
         if idle.len() < IDLE_PRODUCERS_MAX {
             idle.push(producer);
         }
@@ -133,7 +134,7 @@ impl Pool {
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<Key, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }
 

@@ -6,10 +6,11 @@
 
 use std::collections::HashMap;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io, thread};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -146,8 +147,8 @@ impl Resolver {
         names.entry(name.to_owned()).or_default().clone()
     }
 
-    fn names(&self) -> std::sync::MutexGuard<'_, HashMap<String, watch::Sender<Name>>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    fn names(&self) -> parking_lot::MutexGuard<'_, HashMap<String, watch::Sender<Name>>> {
+        self.names.lock()
     }
 }
 

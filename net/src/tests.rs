@@ -2,9 +2,10 @@
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::resolver::NAMES_MAX;
@@ -17,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 fn scripted() -> (Resolver, mpsc::SyncSender<Vec<SocketAddr>>) {
     let (answer, answers) = mpsc::sync_channel(16);
     let answers = Mutex::new(answers);
-    let lookup = move |_: &str| answers.lock().unwrap().recv().map_err(io::Error::other);
+    let lookup = move |_: &str| answers.lock().recv().map_err(io::Error::other);
     (Resolver::with_lookup(lookup), answer)
 }
 

@@ -1,8 +1,9 @@
 //! Hot reload of certificates when their files change. Invalid files never replace the ones in use.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 
 use crate::certificate::CertificateInfo;
 use crate::files::{Bytes, Files, Material, TlsError};
@@ -106,7 +107,7 @@ impl<T> Reloading<T> {
 
 impl<T: Send + Sync> Reloadable for Reloading<T> {
     fn reload(&self, report_immediately: bool) -> ReloadOutcome {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         let (bytes, error) = match self.files.bytes() {
             Ok(bytes) if bytes == seen.in_use => {
                 // The invalid files are gone, so report the next failure as new.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bellwether_journal::disk::{Disk, DiskFile, Lock, LockError};
+use parking_lot::{Mutex, MutexGuard};
 
 #[derive(Debug, Default)]
 pub struct MemoryDisk {
@@ -21,7 +22,7 @@ impl Lock for Unlocked {}
 
 impl MemoryDisk {
     fn files(&self) -> MutexGuard<'_, BTreeMap<String, Arc<MemoryFile>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 }
 
@@ -71,7 +72,7 @@ impl Disk for MemoryDisk {
 
 impl MemoryFile {
     fn bytes(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -157,9 +157,10 @@ impl<C: Future<Output = Result<()>> + Unpin> Unconfirmed<C> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use bytes::Bytes;
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -174,7 +175,7 @@ mod tests {
 
         async fn send(&mut self, _: usize, _: Bytes) -> Result<Self::Confirm> {
             let sends = {
-                let mut sends = self.sends.lock().unwrap();
+                let mut sends = self.sends.lock();
                 *sends += 1;
                 *sends
             };
@@ -199,7 +200,7 @@ mod tests {
         let pace = Pace::Rate { per_second: 500.0, until: begun + Duration::from_millis(400) };
         let workload = Workload::named("half-speed").unwrap();
         let produced = produce(producer, 0, workload, pace, begun).await.unwrap();
-        assert_eq!((produced.sent, *sends.lock().unwrap()), (200, 200), "the rate is kept");
+        assert_eq!((produced.sent, *sends.lock()), (200, 200), "the rate is kept");
         let slow = produced.confirms.count_between(50_000, u64::MAX);
         assert!((60..=101).contains(&slow), "{slow} of the 100 that were due in the stall");
     }

@@ -10,7 +10,7 @@ use bellwether_protocol::ids::OffsetRange;
 use bellwether_protocol::names::{QueueName, UserName};
 
 use crate::audit_event::{AuditEvent, move_event};
-use crate::{Admission, Refusal, Rule, lock, no_permission};
+use crate::{Admission, Refusal, Rule, no_permission};
 
 const WINDOW: Duration = Duration::from_secs(10);
 /// The lines for one user and action in a window. A flood of refused publishes therefore hides
@@ -73,7 +73,7 @@ impl Admission {
             return refusal;
         };
         let user = self.rights().user_name();
-        let line = lock(&connection.layer.refusal_lines).count(user, event.action(), now);
+        let line = connection.layer.refusal_lines.lock().count(user, event.action(), now);
         if line <= LINES_MAX {
             event.write(
                 self.rights(),

@@ -4,7 +4,6 @@
 
 use std::fmt::Display;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use bellwether_cluster::auth::Rights;
@@ -18,6 +17,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::OffsetRange;
 use bellwether_protocol::names::{QueueName, UserName};
 use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
+use parking_lot::Mutex;
 
 /// The characters of an object's description that are logged. A refused one was never validated.
 const TEXT_CHARS_MAX: usize = 4_096;
@@ -389,7 +389,7 @@ impl AuditLimiter {
         failure: Option<&ErrorBody>,
         now: Instant,
     ) -> Option<u64> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         let code = match failure {
             None => {
                 *last = None;

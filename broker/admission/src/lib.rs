@@ -22,7 +22,7 @@ mod request;
 mod user_id;
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use audit_event::AuditLimiter;
 use bellwether_cluster::auth::{Access, Rights, User, Users};
@@ -34,6 +34,7 @@ use bellwether_shard::telemetry::metrics::Metrics;
 pub use consume::Reads;
 pub use names::{built_in_exchange, is_reserved, is_retyped, retyped_built_ins};
 pub use ownership::OwnedQueue;
+use parking_lot::Mutex;
 pub use publish::{AddressPermit, MessageOutline, MessagePermit, record_publish_spans};
 pub use request::{AdmittedRequest, RequestPermit};
 
@@ -197,8 +198,4 @@ impl Admission {
 
 fn no_permission(error: ErrorBody) -> Refusal {
     Refusal { rule: Rule::Permission, error }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,16 +2,16 @@
 //! it. Anyone with the permission may publish to it, and see its counts.
 
 use std::collections::HashMap;
-use std::sync::MutexGuard;
 
 use bellwether_protocol::client::QueueOptions;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::QueueName;
 use bellwether_shard::names::{QueueKind, ephemeral};
+use parking_lot::MutexGuard;
 
 use crate::audit_event::AuditEvent;
-use crate::{Admission, Refusal, Rule, WayIn, lock};
+use crate::{Admission, Refusal, Rule, WayIn};
 
 pub(crate) type OwnedQueues = HashMap<QueueId, OwnedQueue>;
 
@@ -26,7 +26,7 @@ pub struct OwnedQueue {
 impl Admission {
     /// The connection's exclusive queues. Some may have expired or deleted themselves.
     pub fn owned_queues(&self) -> MutexGuard<'_, HashMap<QueueId, OwnedQueue>> {
-        lock(&self.connection.owned)
+        self.connection.owned.lock()
     }
 
     /// Admits one more exclusive queue.

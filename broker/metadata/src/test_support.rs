@@ -1,8 +1,8 @@
 //! Test support: a catalog with an embedded coordinator, and recording doubles for the shards and
 //! peer connections.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -23,6 +23,7 @@ use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_shard::publish::{PeerPort, ShardPort};
 use bellwether_shard::shard::input::{LiveBrokers, QueuePublish, ShardInput};
 pub use bellwether_shard::test_support::{incarnation_of, record};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -118,8 +119,8 @@ impl RecordingPeers {
         let grown = async {
             loop {
                 let grew = self.grew.notified();
-                if self.forwarded.lock().unwrap().len() >= count {
-                    return std::mem::take(&mut *self.forwarded.lock().unwrap());
+                if self.forwarded.lock().len() >= count {
+                    return std::mem::take(&mut *self.forwarded.lock());
                 }
                 grew.await;
             }
@@ -141,7 +142,7 @@ impl PeerPort for RecordingPeers {
         if !self.up.load(Ordering::Acquire) {
             return Err(Box::new(publish));
         }
-        self.forwarded.lock().unwrap().push((to, publish));
+        self.forwarded.lock().push((to, publish));
         self.grew.notify_one();
         Ok(())
     }

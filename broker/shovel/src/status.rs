@@ -1,7 +1,9 @@
 //! A link's status: written by the engine, and readable while the link runs.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::Link;
 
@@ -69,7 +71,7 @@ impl Monitor {
     }
 
     pub(crate) fn edit(&self) -> MutexGuard<'_, Status> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Sets the state, and logs a change of its kind.

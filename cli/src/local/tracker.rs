@@ -1,10 +1,11 @@
 //! Demo progress tracking: confirms, deliveries, and the gap in confirms after the leader is
 //! killed.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::counters::{Count, MessageCounters};
@@ -50,7 +51,7 @@ impl Tracker {
 
     /// Locks and returns the observations.
     pub fn seen(&self) -> MutexGuard<'_, Observations> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 
     /// The body of message `number`.

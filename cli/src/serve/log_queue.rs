@@ -2,9 +2,10 @@
 //! thread writes it out. While it is full, lines are dropped, and a line in their place says how many.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing_subscriber::fmt::MakeWriter;
 
 /// The most bytes that wait, besides those that are being written.
@@ -54,7 +55,7 @@ impl LogQueue {
     /// Waits until everything is written, for at most `limit`.
     pub fn drain(&self, limit: Duration) {
         let is_busy = |state: &mut State| state.is_writing || !state.is_empty();
-        drop(self.0.1.wait_timeout_while(self.lock(), limit, is_busy));
+        self.0.1.wait_while_for(&mut self.lock(), is_busy, limit);
     }
 
     fn write_out(&self, mut out: impl Write, gap_line: GapLine) {
@@ -62,8 +63,7 @@ impl LogQueue {
             let mut state = self.lock();
             state.is_writing = false;
             self.0.1.notify_all();
-            let waited = self.0.1.wait_while(state, |state| state.is_empty());
-            let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+            self.0.1.wait_while(&mut state, |state| state.is_empty());
             let busy = State { is_writing: true, ..State::default() };
             let State { mut waiting, dropped, .. } = std::mem::replace(&mut *state, busy);
             drop(state);
@@ -79,7 +79,7 @@ impl LogQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.0.lock()
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bellwether_backup::SettingRules;
 use bellwether_cluster::config::reload::{ClusterSettings, RELOADABLE};
@@ -15,6 +15,7 @@ use bellwether_cluster::config::{Addresses, BrokerConfig};
 use bellwether_management::operations::text::suggestion;
 use bellwether_protocol::ids::BrokerId;
 use clap::{Args as _, FromArgMatches as _};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
@@ -77,7 +78,7 @@ impl Reconfigurer {
 
     /// Rereads the config file and applies any changes.
     pub fn reload(&self) -> Result<String, String> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let cluster = state.cluster.clone();
         self.apply_layers(&mut state, cluster)
     }
@@ -134,14 +135,14 @@ impl Reconfigurer {
 
 impl ClusterSettings for Reconfigurer {
     fn validate(&self, key: &str, value: Option<&str>) -> Result<(), String> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         let cluster = known(&state.cluster);
         drop(state);
         judge(cluster, key, value)
     }
 
     fn apply(&self, settings: BTreeMap<String, String>) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if state.cluster == settings {
             return;
         }

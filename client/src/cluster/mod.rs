@@ -14,6 +14,7 @@ use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::BrokerId;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -24,7 +25,6 @@ pub(crate) use request::{BrokerResponse, PrepareRequest, Target};
 use crate::config::Config;
 use crate::error::FlushError;
 use crate::link::Link;
-use crate::lock::Locked;
 use crate::monitor::ConnectionState;
 use addresses::Addresses;
 use dial::{DialResult, PendingDials, unreached};
@@ -43,11 +43,11 @@ const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct Cluster {
     me: Weak<Cluster>,
     pub(crate) config: Config,
-    addresses: Locked<Addresses>,
-    links: Locked<HashMap<BrokerId, Arc<Link>>>,
-    dialing: Locked<PendingDials>,
-    endpoints: Locked<Endpoints>,
-    reconnecting: Locked<Option<JoinHandle<()>>>,
+    addresses: Mutex<Addresses>,
+    links: Mutex<HashMap<BrokerId, Arc<Link>>>,
+    dialing: Mutex<PendingDials>,
+    endpoints: Mutex<Endpoints>,
+    reconnecting: Mutex<Option<JoinHandle<()>>>,
     /// The dropped readers that are still storing their acknowledgements.
     pub(crate) leaving_readers: TaskTracker,
     closing: CancellationToken,
@@ -64,11 +64,11 @@ impl Cluster {
         Arc::new_cyclic(|me| Cluster {
             me: Weak::clone(me),
             config,
-            addresses: Locked::new(Addresses::new(given)),
-            links: Locked::default(),
-            dialing: Locked::default(),
-            endpoints: Locked::default(),
-            reconnecting: Locked::default(),
+            addresses: Mutex::new(Addresses::new(given)),
+            links: Mutex::default(),
+            dialing: Mutex::default(),
+            endpoints: Mutex::default(),
+            reconnecting: Mutex::default(),
             leaving_readers,
             _closes: closing.clone().drop_guard(),
             closing,

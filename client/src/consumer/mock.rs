@@ -7,16 +7,16 @@ use bellwether_protocol::client::Settlement;
 use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_protocol::message::{self, MessageBlock};
 use bellwether_protocol::names::RoutingKey;
+use parking_lot::Mutex;
 
 use super::delivery::RunMetadata;
 use super::inbox::Inbox;
 use super::{Delivery, Verdict};
 use crate::Message;
-use crate::lock::Locked;
 
 /// What the code under test has done with a [`Delivery::mock`].
 #[derive(Clone, Debug, Default)]
-pub struct MockOutcome(Arc<Locked<Recorded>>);
+pub struct MockOutcome(Arc<Mutex<Recorded>>);
 
 #[derive(Debug, Default)]
 struct Recorded {

@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 use bellwether_protocol::client::{BrokerFrame, ClientFrame, Deliver, Welcome};
 use bellwether_protocol::error::{BrokerAddress, ErrorBody};
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, ProducerHandle};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use connect::{ConnectFailure, connect};
@@ -25,7 +26,6 @@ pub(crate) use outbox::{FrameSource, Lane};
 pub(crate) use requests::Answer;
 
 use crate::config::Config;
-use crate::lock::Locked;
 use crate::monitor::{Event, Monitor};
 use crate::received::Received;
 use outbox::Outbox;
@@ -54,7 +54,7 @@ pub(crate) struct Link {
     id: LinkId,
     address: String,
     welcome: Welcome,
-    routes: Locked<Routes>,
+    routes: Mutex<Routes>,
     outbox: Outbox,
     requests: Requests,
     closed: CancellationToken,
@@ -88,7 +88,7 @@ impl Link {
             id: LinkId::next(),
             address,
             welcome,
-            routes: Locked::default(),
+            routes: Mutex::default(),
             outbox: Outbox::default(),
             requests: Requests::default(),
             closed: CancellationToken::new(),

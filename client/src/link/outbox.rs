@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bellwether_protocol::client::ClientFrame;
 use bellwether_protocol::frame::Frame;
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::LinkId;
-use crate::lock::Locked;
 
 /// The maximum bytes of publishes per write; a larger message is written alone. This bounds the
 /// delay of a settle or heartbeat.
@@ -43,7 +43,7 @@ pub(crate) trait FrameSource: Send + Sync + std::fmt::Debug {
 /// *Invariant:* a source is queued at most once, so the number of sources bounds each lane.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    waiting: Locked<Waiting>,
+    waiting: Mutex<Waiting>,
     /// Wakes the writer.
     filled: Notify,
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bellwether_protocol::client::{ClientFrame, Request, Response};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::RequestId;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::Link;
-use crate::lock::Locked;
 
 /// The maximum number of in-flight requests per connection. Further callers wait, so that a burst
 /// of declares exhausts neither client nor broker memory.
@@ -32,7 +32,7 @@ pub(crate) enum Answer {
 #[derive(Debug)]
 pub(super) struct Requests {
     slots: Semaphore,
-    open: Locked<Open>,
+    open: Mutex<Open>,
 }
 
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ struct Waiting {
 
 impl Default for Requests {
     fn default() -> Self {
-        Requests { slots: Semaphore::new(REQUESTS_OPEN_MAX), open: Locked::default() }
+        Requests { slots: Semaphore::new(REQUESTS_OPEN_MAX), open: Mutex::default() }
     }
 }
 

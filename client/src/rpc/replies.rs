@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bellwether_protocol::headers::HeaderValue;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -12,7 +13,6 @@ use super::{CORRELATION_ID, Reply};
 use crate::cluster::Cluster;
 use crate::consumer::{Consumer, ConsumerBuilder, Delivery};
 use crate::error::ConsumeError;
-use crate::lock::Locked;
 use crate::owned_queue::OwnedQueue;
 use crate::runtime::spawn_guarded;
 
@@ -35,7 +35,7 @@ impl Waiters {
 #[derive(Debug)]
 pub(crate) struct ReplyQueue {
     queue: Arc<OwnedQueue>,
-    waiters: Arc<Locked<Waiters>>,
+    waiters: Arc<Mutex<Waiters>>,
     _ends: DropGuard,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct ReplyQueue {
 pub(crate) struct PendingReply {
     id: String,
     reply: oneshot::Receiver<Reply>,
-    waiters: Arc<Locked<Waiters>>,
+    waiters: Arc<Mutex<Waiters>>,
 }
 
 impl Terminable for ReplyQueue {
@@ -60,7 +60,7 @@ impl ReplyQueue {
         let queue = OwnedQueue::declare(cluster).await?;
         let consumer = ConsumerBuilder::for_owned(Arc::clone(cluster), Arc::clone(&queue));
         let consumer = consumer.start().await?;
-        let (waiters, ended) = (Arc::<Locked<Waiters>>::default(), CancellationToken::new());
+        let (waiters, ended) = (Arc::<Mutex<Waiters>>::default(), CancellationToken::new());
         let receiving = receive_replies(consumer, Arc::clone(&waiters), ended.clone());
         let aborted = Arc::clone(&waiters);
         spawn_guarded(receiving, move |_| aborted.lock().fail_all());
@@ -102,7 +102,7 @@ impl Drop for PendingReply {
 
 async fn receive_replies(
     mut consumer: Consumer,
-    waiters: Arc<Locked<Waiters>>,
+    waiters: Arc<Mutex<Waiters>>,
     ended: CancellationToken,
 ) {
     loop {
@@ -122,7 +122,7 @@ async fn receive_replies(
     waiters.lock().fail_all();
 }
 
-fn dispatch_reply(delivery: Delivery, waiters: &Locked<Waiters>) {
+fn dispatch_reply(delivery: Delivery, waiters: &Mutex<Waiters>) {
     let headers = delivery.headers().unwrap_or_default();
     let waiting = match headers.0.get(CORRELATION_ID) {
         Some(HeaderValue::Text(id)) => waiters.lock().open.remove(id),

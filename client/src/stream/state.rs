@@ -17,13 +17,13 @@ use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
 use bytes::BytesMut;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use crate::cluster::ConsumerEndpoint;
 use crate::error::{CallError, ConsumeError};
 use crate::link::{ConsumerHandler, FrameSource, Lane, Link, LinkId};
-use crate::lock::Locked;
 
 /// What the application takes next.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(super) enum Item {
 
 #[derive(Debug)]
 pub(super) struct Shared {
-    state: Locked<State>,
+    state: Mutex<State>,
     /// Rises whenever an attachment does not resume, which voids what a cursor's reader has.
     generation: AtomicU64,
     /// The client is closing, so the application gets nothing more.
@@ -88,7 +88,7 @@ struct Attachment {
 impl Shared {
     pub fn new(terms: ReadTerms, deadline: Duration) -> Shared {
         let shared = Shared {
-            state: Locked::default(),
+            state: Mutex::default(),
             generation: AtomicU64::new(0),
             is_stopped: AtomicBool::new(false),
             progress: Notify::new(),

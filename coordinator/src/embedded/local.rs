@@ -1,9 +1,10 @@
 //! In-process client of the embedded coordinator.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 use super::hub::{Connection, Hub, Refusal};
 use super::state_machine::{Secret, SessionGone};
@@ -33,7 +34,7 @@ impl std::fmt::Debug for Secret {
 #[async_trait]
 impl Dialer for LocalDialer {
     async fn dial(&self) -> Result<Attached, DialError> {
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut session = self.session.lock();
         let connected = self.hub.connect(*session, self.requested_timeout, true);
         let (connection, changes) = connected.map_err(|refusal| match refusal {
             Refusal::Offline => DialError::Unreachable("it is offline".to_owned()),

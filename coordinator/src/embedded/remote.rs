@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bellwether_net::Resolver;
 use futures::{SinkExt, StreamExt};
+use parking_lot::Mutex;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
@@ -49,7 +50,7 @@ impl RemoteDialer {
         let (reader, writer) = stream.into_split();
         let mut answers = FramedRead::new(reader, frames::codec(RESPONSE_BYTES_MAX));
         let mut requests = FramedWrite::new(writer, frames::codec(REQUEST_BYTES_MAX));
-        let session = *lock(&self.session);
+        let session = *self.session.lock();
         let timeout_ms = self.requested_timeout.as_millis().try_into().unwrap_or(u64::MAX);
         send(&mut requests, &Request::Hello { session, timeout_ms }).await.map_err(unreachable)?;
         let Some(first) = answers.next().await else {
@@ -60,7 +61,7 @@ impl RemoteDialer {
         };
         match parse(&first.map_err(unreachable)?).map_err(unreachable)? {
             Response::Welcome { session: id, secret, timeout_ms } => {
-                *lock(&self.session) = Some((id, secret));
+                *self.session.lock() = Some((id, secret));
                 let timeout = Duration::from_millis(timeout_ms);
                 let info = SessionInfo {
                     id,
@@ -168,9 +169,9 @@ impl Drop for RemoteLink {
 
 impl ConnectionState {
     fn close(&self, reason: &str) {
-        lock(&self.reason).get_or_insert_with(|| reason.to_owned());
+        self.reason.lock().get_or_insert_with(|| reason.to_owned());
         self.closed.cancel();
-        lock(&self.waiting).clear();
+        self.waiting.lock().clear();
     }
 }
 
@@ -201,9 +202,9 @@ async fn write_all(
             _ = pings.tick() => (Request::Ping, None),
         };
         // Register before sending: the response may arrive before the send returns.
-        lock(&line.waiting).push_back(answer);
+        line.waiting.lock().push_back(answer);
         if line.closed.is_cancelled() {
-            lock(&line.waiting).clear();
+            line.waiting.lock().clear();
             return Ok(());
         }
         send(&mut requests, &request).await?;
@@ -227,7 +228,9 @@ async fn read_all(
                 .try_send(Path(path))
                 .map_err(|_| io::Error::other("the watch notification queue overflowed"))?,
             answer => {
-                let asked = lock(&line.waiting)
+                let asked = line
+                    .waiting
+                    .lock()
                     .pop_front()
                     .ok_or_else(|| io::Error::other("a response without a request"))?;
                 // The caller may have stopped waiting.
@@ -291,7 +294,7 @@ impl Link for RemoteLink {
 
     async fn lost(&self) -> String {
         self.state.closed.cancelled().await;
-        lock(&self.state.reason).clone().unwrap_or_default()
+        self.state.reason.lock().clone().unwrap_or_default()
     }
 
     async fn close(&self) -> Result<(), ReadError> {
@@ -310,9 +313,4 @@ async fn send(requests: &mut Requests, request: &Request) -> io::Result<()> {
 
 fn parse(bytes: &[u8]) -> io::Result<Response> {
     frames::decode(bytes).map_err(io::Error::other)
-}
-
-/// Ignores poisoning: a panic cannot leave these plain values inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,9 +5,10 @@
 //! *Invariant:* every answer, even to a read, waits until the tree that it saw is durable.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::tree::Change;
@@ -49,7 +50,7 @@ impl WriteLog {
         self.written.changed().await.ok()?;
         // A write is counted after its edits are added, so these edits cover this count.
         self.taken = *self.written.borrow_and_update();
-        Some(std::mem::take(&mut self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)))
+        Some(std::mem::take(&mut self.unsaved.lock()))
     }
 
     /// Reports that everything taken so far is durable.
@@ -67,7 +68,7 @@ impl Appender {
         });
         let mut edits = edits.peekable();
         if edits.peek().is_some() {
-            self.unsaved.lock().unwrap_or_else(PoisonError::into_inner).extend(edits);
+            self.unsaved.lock().extend(edits);
             self.written.send_modify(|count| *count += 1);
         }
     }

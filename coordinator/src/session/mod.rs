@@ -12,12 +12,13 @@ mod version_wrap;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -96,7 +97,7 @@ impl Shared {
     }
 
     fn info(&self) -> SessionInfo {
-        *self.info.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.info.lock()
     }
 
     /// Waits in FIFO order for the send lock and for a slot among the outstanding requests.
@@ -237,7 +238,7 @@ impl Coordinator for Session {
     }
 
     fn require(&self, path: Path, version: Version) {
-        let mut required = self.shared.required.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut required = self.shared.required.lock();
         if required.as_ref().is_none_or(|(known, at)| *known != path || version >= *at) {
             *required = Some((path, version));
         }

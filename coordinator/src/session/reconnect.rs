@@ -2,10 +2,11 @@
 //! session and restores the watches. It gives up only when a server reports that the session
 //! expired, or the tree was rolled back.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use parking_lot::Mutex;
 use rand::Rng;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -203,10 +204,7 @@ async fn restore_watches(shared: &Shared, attached: &mut Attached) -> Result<boo
     if is_rolled_back(shared, attached).await? {
         return Ok(false);
     }
-    let before = std::mem::replace(
-        &mut *shared.info.lock().unwrap_or_else(PoisonError::into_inner),
-        attached.info,
-    );
+    let before = std::mem::replace(&mut *shared.info.lock(), attached.info);
     if before.timeout != attached.info.timeout {
         log_session(attached.info);
     }
@@ -218,7 +216,7 @@ async fn restore_watches(shared: &Shared, attached: &mut Attached) -> Result<boo
 
 /// Whether the synced link lacks the version that the session requires.
 async fn is_rolled_back(shared: &Shared, attached: &Attached) -> Result<bool, String> {
-    let required = shared.required.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let required = shared.required.lock().clone();
     let Some((path, version)) = required else { return Ok(false) };
     let read = tokio::time::timeout(attached.info.timeout, attached.link.read_many(vec![path]));
     let read = read.await.map_err(|_| "no answer".to_owned())?;

@@ -2,8 +2,9 @@
 //! other.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
@@ -42,13 +43,13 @@ impl Subscribers {
         let subscriber =
             Arc::new(Subscriber { prefixes: prefixes.to_vec(), events, backlog: Mutex::default() });
         first.into_iter().for_each(|event| subscriber.send(event));
-        lock(&self.subscribers).push(subscriber);
+        self.subscribers.lock().push(subscriber);
         receiver
     }
 
     /// The distinct prefixes that open subscribers watch.
     pub(crate) fn prefixes(&self) -> Vec<Path> {
-        let mut subscribers = lock(&self.subscribers);
+        let mut subscribers = self.subscribers.lock();
         subscribers.retain(|subscriber| !subscriber.events.is_closed());
         let mut prefixes: Vec<Path> =
             subscribers.iter().flat_map(|subscriber| subscriber.prefixes.iter().cloned()).collect();
@@ -59,14 +60,14 @@ impl Subscribers {
 
     /// Sends `event` to every subscriber.
     pub(crate) fn broadcast(&self, event: &SessionEvent) {
-        for subscriber in lock(&self.subscribers).iter() {
+        for subscriber in self.subscribers.lock().iter() {
             subscriber.send(event.clone());
         }
     }
 
     /// Notifies the subscribers that watch `path`.
     pub(crate) fn changed(&self, path: &Path) {
-        for subscriber in lock(&self.subscribers).iter() {
+        for subscriber in self.subscribers.lock().iter() {
             if subscriber.prefixes.iter().any(|prefix| path.is_within(prefix)) {
                 subscriber.send(SessionEvent::Changed(path.clone()));
             }
@@ -75,13 +76,13 @@ impl Subscribers {
 
     /// Closes all channels. Receivers still get the events already sent.
     pub(crate) fn finish(&self) {
-        lock(&self.subscribers).clear();
+        self.subscribers.lock().clear();
     }
 }
 
 impl Subscriber {
     fn send(self: &Arc<Self>, event: SessionEvent) {
-        let mut backlog = lock(&self.backlog);
+        let mut backlog = self.backlog.lock();
         if !backlog.is_empty() {
             push_backlog(&mut backlog, event);
             return;
@@ -112,18 +113,13 @@ fn push_backlog(backlog: &mut VecDeque<SessionEvent>, event: SessionEvent) {
 /// Moves the backlog into the channel as capacity frees up.
 async fn drain_backlog(subscriber: Arc<Subscriber>) {
     while let Ok(permit) = subscriber.events.reserve().await {
-        let mut backlog = lock(&subscriber.backlog);
+        let mut backlog = subscriber.backlog.lock();
         let Some(event) = backlog.pop_front() else { return };
         permit.send(event);
         if backlog.is_empty() {
             return;
         }
     }
-}
-
-/// Ignores poisoning: a panic cannot leave these plain lists inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

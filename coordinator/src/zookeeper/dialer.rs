@@ -4,12 +4,13 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bellwether_net::{FRESH_WAIT, Resolver};
 use futures::future::join_all;
+use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use zookeeper_client as zk;
 
@@ -80,8 +81,8 @@ impl ZooKeeperDialer {
         Self { config, resolver, chroot, members, progress: Mutex::default() }
     }
 
-    fn progress(&self) -> std::sync::MutexGuard<'_, DialState> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    fn progress(&self) -> parking_lot::MutexGuard<'_, DialState> {
+        self.progress.lock()
     }
 
     /// Every address of every server in random order, with the last one used at the end, and the

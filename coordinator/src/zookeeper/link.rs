@@ -7,10 +7,10 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -52,18 +52,18 @@ impl Worker {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        let running = lock(&self.runtime).as_ref()?.spawn(work);
+        let running = self.runtime.lock().as_ref()?.spawn(work);
         running.await.ok()
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        if let Some(runtime) = lock(&self.runtime).as_ref() {
+        if let Some(runtime) = self.runtime.lock().as_ref() {
             drop(runtime.spawn(work));
         }
     }
 
     fn end(&self) {
-        if let Some(runtime) = lock(&self.runtime).take() {
+        if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_background();
         }
     }
@@ -112,7 +112,7 @@ impl ZooKeeperLink {
         if self.cut.is_cancelled() {
             return Err(lost());
         }
-        lock(&self.client).clone().ok_or_else(lost)
+        self.client.lock().clone().ok_or_else(lost)
     }
 
     /// Waits for a response, or fails when the connection closes.
@@ -125,7 +125,7 @@ impl ZooKeeperLink {
 
     /// Waits for the watcher tasks, which may still hold changes that arrived before a response.
     async fn flush_watchers(&self) -> Result<(), ReadError> {
-        let watchers: Vec<_> = lock(&self.watched).values().cloned().collect();
+        let watchers: Vec<_> = self.watched.lock().values().cloned().collect();
         // All at once, because each round trip to the worker costs two thread switches.
         let flushes = watchers.iter().map(|watcher| async move {
             let (flush_done, done) = oneshot::channel();
@@ -276,14 +276,14 @@ impl Link for ZooKeeperLink {
     }
 
     async fn watch(&self, prefix: Path) -> Result<(), ReadError> {
-        if lock(&self.watched).contains_key(&prefix) {
+        if self.watched.lock().contains_key(&prefix) {
             return Ok(());
         }
         let client = self.client()?;
         let watching = client.watch(&prefix.0, zk::AddWatchMode::PersistentRecursive);
         let watcher = self.await_response(watching).await?.map_err(read_error)?;
         let (flush, flushes) = mpsc::channel(FLUSHES_MAX);
-        lock(&self.watched).insert(prefix, flush);
+        self.watched.lock().insert(prefix, flush);
         self.worker.spawn(forward_changes(watcher, self.changes.clone(), flushes));
         Ok(())
     }
@@ -303,7 +303,7 @@ impl Link for ZooKeeperLink {
 
     async fn close(&self) -> Result<(), ReadError> {
         let mut states = self.states.clone();
-        drop(lock(&self.client).take());
+        drop(self.client.lock().take());
         // If the process exits before this completes, the session's ephemerals stay until its
         // timeout.
         loop {
@@ -355,9 +355,4 @@ async fn forward_changes(
             }
         }
     }
-}
-
-/// Ignores poisoning: a panic cannot leave these plain values inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,10 +3,11 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bellwether_tls::rustls::ClientConfig;
 use bellwether_tls::{Files, Revocations, TlsError};
+use parking_lot::Mutex;
 
 /// The files with the servers' CA certificates and the optional client certificate.
 #[derive(Clone)]
@@ -50,7 +51,7 @@ impl ZooKeeperTls {
 
     /// The configuration from the current files, or from the last valid ones.
     pub(super) fn config(&self) -> Arc<ClientConfig> {
-        let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut config = self.config.lock();
         match read(&self.ca, self.identity.as_ref()) {
             Ok(now) => *config = now,
             Err(error) => {

@@ -1,7 +1,7 @@
 //! Reads request bodies within limits on size, time and total memory.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use bellwether_client::admin::UserName;
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::ApiError;
@@ -83,7 +84,7 @@ impl BodyReader {
     }
 
     fn share_of(&self, user: &UserName) -> Arc<Semaphore> {
-        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shares = self.shares.lock();
         shares.retain(|_, share| share.strong_count() > 0);
         shares.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
             let share = Arc::new(Semaphore::new(LARGE.bytes));
@@ -133,6 +134,6 @@ mod tests {
         assert!(reader.reserve(&other, LARGE.bytes).await.is_ok());
         drop(held);
         assert!(reader.reserve(&slow, LARGE.bytes).await.is_ok());
-        assert_eq!(reader.shares.lock().unwrap().len(), 1);
+        assert_eq!(reader.shares.lock().len(), 1);
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::error::ApiError;
 
@@ -27,7 +28,7 @@ impl RateLimiter {
     pub fn admit(&self, address: IpAddr, now: Instant) -> Result<(), ApiError> {
         let Some(cost) = Duration::from_secs(1).checked_div(self.per_second) else { return Ok(()) };
         let address = network(address);
-        let mut table = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.full_at.lock();
         if table.len() >= ADDRESSES_MAX && !table.contains_key(&address) {
             // The fullest bucket carries the least information.
             let fullest = table.iter().min_by_key(|(_, at)| **at).map(|(address, _)| *address);
@@ -82,7 +83,7 @@ mod tests {
         for address in 1..ADDRESSES_MAX as u32 + 10 {
             limiter.admit(Ipv4Addr::from_bits(address).into(), now).unwrap();
         }
-        assert_eq!(limiter.full_at.lock().unwrap().len(), ADDRESSES_MAX);
+        assert_eq!(limiter.full_at.lock().len(), ADDRESSES_MAX);
         assert_eq!(admitted(&limiter, 0, now), 0);
     }
 }

@@ -15,8 +15,10 @@ mod revalidate;
 mod throttle;
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 pub use access::{Access, ResourceKind, Rights, names_sparkplug_namespace};
 pub use bellwether_metadata::users::{
@@ -110,8 +112,8 @@ impl Login {
         }
     }
 
-    fn throttle(&self) -> std::sync::MutexGuard<'_, Throttle> {
-        self.throttle.lock().unwrap_or_else(PoisonError::into_inner)
+    fn throttle(&self) -> parking_lot::MutexGuard<'_, Throttle> {
+        self.throttle.lock()
     }
 
     /// Waits until the throttle allows an attempt, which counts as in progress until the result is

@@ -6,12 +6,12 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::Credentials;
 use hmac::digest::CtOutput;
 use hmac::{Hmac, Mac};
+use parking_lot::{Mutex, MutexGuard};
 use sha2::Sha256;
 
 use super::throttle::GuessId;
@@ -67,7 +67,7 @@ impl PasswordCache {
     }
 
     fn verified(&self) -> MutexGuard<'_, HashMap<UserName, Fingerprint>> {
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
+        self.verified.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 //! target queues, and reports the results to their source queues.
 
 use std::future::pending;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -11,6 +11,7 @@ use bellwether_routing::Targets;
 use bellwether_shard::publish::{Dispatch, PeerPort, RunLimit, ShardPort};
 use bellwether_shard::shard::dead_letter_port::TransferRequest;
 use bellwether_shard::shard::input::{PublishOrigin, ShardInput};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -27,14 +28,14 @@ struct OutcomeInbox {
 
 impl PublishOrigin for OutcomeInbox {
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
-        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner).extend(outcomes);
+        self.outcomes.lock().extend(outcomes);
         self.arrived.notify_one();
     }
 }
 
 impl OutcomeInbox {
     fn drain(&self) -> Vec<(u64, Result<(), ErrorBody>)> {
-        std::mem::take(&mut *self.outcomes.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.outcomes.lock())
     }
 }
 

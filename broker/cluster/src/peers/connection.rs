@@ -2,7 +2,7 @@
 //! shards, writes the frames that they queue, and requests and issues lease grants.
 
 use std::io::{self, IoSlice};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -16,6 +16,7 @@ use bellwether_shard::telemetry::metrics::Metrics;
 use bytes::BytesMut;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_util::codec::Decoder;
@@ -266,8 +267,8 @@ impl PeerConnection {
         }
     }
 
-    fn clock(&self) -> std::sync::MutexGuard<'_, LeaseRequests> {
-        self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+    fn clock(&self) -> parking_lot::MutexGuard<'_, LeaseRequests> {
+        self.clock.lock()
     }
 
     fn handle_lease_grant(&self, shared: &Shared, number: u64) {
@@ -413,7 +414,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 // Grant at once, independently of the shards. An incarnation that has ended grants
                 // nothing, and its connections close.
                 if self.shared.is_current(self.connection.local) {
-                    (self.shared.granted_at.lock().unwrap_or_else(PoisonError::into_inner))
+                    (self.shared.granted_at.lock())
                         .insert(self.connection.peer.broker, Instant::now());
                     self.connection.outbox.push(PeerFrame::Promise { number });
                 }

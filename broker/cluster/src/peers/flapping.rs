@@ -3,11 +3,11 @@
 //! message gets through.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_shard::shard::input::Side;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Two losses further apart are unrelated. It is twice the longest idle timeout.
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ impl Flapping {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<(BrokerIncarnation, Side), Loss>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

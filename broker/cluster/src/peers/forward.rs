@@ -1,7 +1,7 @@
 //! Publish forwarding: sends publishes to a remote leader and routes each outcome back to its
 //! origin.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -9,6 +9,7 @@ use bellwether_protocol::ids::SeqRange;
 use bellwether_protocol::peer::{Forward, ForwardResult, PeerFrame};
 use bellwether_shard::publish::instant_before;
 use bellwether_shard::shard::input::{PublishOrigin, QueuePublish};
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::outbox::{Outbox, PushResult};
@@ -27,8 +28,8 @@ struct Table {
 }
 
 impl PendingForwards {
-    fn table(&self) -> std::sync::MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> parking_lot::MutexGuard<'_, Table> {
+        self.0.lock()
     }
 
     /// Forwards a publish, or returns it if the connection is closed.

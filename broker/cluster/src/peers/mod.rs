@@ -28,7 +28,7 @@ mod unreachable;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bellwether_journal::JournalMetrics;
@@ -52,6 +52,7 @@ pub use fragment::PEER_MESSAGE_BYTES_MAX;
 pub(crate) use fragment::PEER_MESSAGE_LIMITS;
 use handshake::Framed;
 use outbox::PushResult;
+use parking_lot::{Mutex, RwLock};
 use pending_handshakes::PendingHandshakes;
 pub use probes::{Probes, Verdict};
 use reachability::Outages;
@@ -245,7 +246,7 @@ impl Peers {
     /// silent peer stops counting then.
     #[must_use]
     pub fn has_connections(&self) -> bool {
-        !self.shared.connections.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+        !self.shared.connections.read().is_empty()
     }
 
     /// The rate limiter for data sent to new replicas.
@@ -256,7 +257,7 @@ impl Peers {
     /// Dials all other live brokers. A connection to a broker that is no longer listed stays open
     /// until it ends by itself, because the list may be stale.
     fn update_targets(&self, live: &LiveBrokers) {
-        let mut targets = self.shared.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut targets = self.shared.targets.lock();
         for record in live.brokers.iter().filter(|record| record.store != self.shared.config.store)
         {
             let target = Target {
@@ -405,7 +406,7 @@ impl PeerSender for Peers {
     }
 
     fn last_lease_grant(&self, to: BrokerId) -> Option<std::time::Instant> {
-        self.shared.granted_at.lock().unwrap_or_else(PoisonError::into_inner).get(&to).copied()
+        self.shared.granted_at.lock().get(&to).copied()
     }
 
     fn fetch_snapshot(
@@ -457,11 +458,7 @@ impl Shared {
     }
 
     fn connection_of(&self, broker: BrokerId, side: Side) -> Option<Arc<PeerConnection>> {
-        self.connections
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&(broker, side))
-            .cloned()
+        self.connections.read().get(&(broker, side)).cloned()
     }
 
     fn connection(
@@ -479,8 +476,7 @@ impl Shared {
         let key = (connection.peer.broker, connection.side);
         loop {
             let older = {
-                let mut connections =
-                    self.connections.write().unwrap_or_else(PoisonError::into_inner);
+                let mut connections = self.connections.write();
                 match connections.get(&key) {
                     Some(older) => older.clone(),
                     None => {
@@ -495,23 +491,20 @@ impl Shared {
     }
 
     fn unregister_connection(&self, connection: &Arc<PeerConnection>) {
-        self.connections
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&(connection.peer.broker, connection.side));
+        self.connections.write().remove(&(connection.peer.broker, connection.side));
     }
 
     fn suspect(&self, broker: BrokerId, suspect: Suspect) {
-        self.suspects.lock().unwrap_or_else(PoisonError::into_inner).insert(broker, suspect);
+        self.suspects.lock().insert(broker, suspect);
     }
 
     /// Removes and returns the suspicion recorded for a broker.
     fn take_suspect(&self, broker: BrokerId) -> Option<Suspect> {
-        self.suspects.lock().unwrap_or_else(PoisonError::into_inner).remove(&broker)
+        self.suspects.lock().remove(&broker)
     }
 
     fn target_of(&self, broker: BrokerId) -> Option<Target> {
-        let targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let targets = self.targets.lock();
         targets.get(&broker)?.borrow().clone()
     }
 

@@ -3,12 +3,13 @@
 //! expire.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bellwether_protocol::ids::{Epoch, Offset, QueueId};
 use bellwether_protocol::peer::{CHUNK_BYTES_MAX, ForwardResult, PeerFrame};
 use bellwether_shard::telemetry::memory::Pool;
 use bellwether_shard::telemetry::metrics::Metrics;
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 
@@ -105,7 +106,7 @@ impl Outbox {
     }
 
     fn lanes(&self) -> MutexGuard<'_, Lanes> {
-        self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lanes.lock()
     }
 
     /// Queues a frame in its lane. Only appends are refused when the lane is full, since forwards

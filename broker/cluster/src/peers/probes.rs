@@ -4,7 +4,7 @@
 //! The accepting side probes, because it is the one that streams logs. A probe thus waits behind
 //! the data that a follower is slow to take, but not behind the data that a busy leader sends.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_coordinator::records::{
@@ -20,6 +20,7 @@ use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::retry_floors::{REPORT_INTERVAL, Report, RetryFloors};
 use bellwether_shard::shard::ports::{ClockAndIds, SystemClockAndIds};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::outbox::Outbox;
 
@@ -257,7 +258,7 @@ impl Probes {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_replication::UNREACHABLE_REPORT_INTERVAL;
 use bellwether_shard::shard::input::{PeerEvent, Side};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::dial::DialError;
 use super::late_grants::LateGrants;
@@ -104,7 +105,7 @@ impl Outages {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<BrokerIncarnation, Outage>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -165,7 +166,7 @@ pub(super) async fn monitor(shared: Arc<Shared>) {
 /// Whether the lease grant of each connected follower is valid now.
 fn lease_grants(shared: &Shared) -> BTreeMap<BrokerId, bool> {
     let now = Instant::now();
-    let connections = shared.connections.read().unwrap_or_else(PoisonError::into_inner);
+    let connections = shared.connections.read();
     let accepted = connections.values().filter(|connection| connection.side == Side::Accepted);
     accepted.map(|one| (one.peer.broker, one.lease_grants.is_valid(now))).collect()
 }
@@ -196,7 +197,7 @@ fn unconnected(shared: &Shared) -> Vec<BrokerIncarnation> {
         return Vec::new();
     }
     let mut peers: Vec<BrokerIncarnation> = {
-        let targets = shared.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let targets = shared.targets.lock();
         let live = targets.values().map(|one| one.borrow().as_ref().map(|to| to.incarnation));
         live.flatten().collect()
     };

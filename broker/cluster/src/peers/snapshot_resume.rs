@@ -1,11 +1,12 @@
 //! What the sender of a snapshot remembers, so that an interrupted transfer can resume.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset, QueueId};
 use bellwether_queue::OffsetSet;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The transfers that can be resumed. The oldest is forgotten first.
 const TRANSFERS_MAX: usize = 64;
@@ -54,7 +55,7 @@ impl Resumable {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(TransferId, LiveRanges)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

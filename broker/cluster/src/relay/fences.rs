@@ -6,7 +6,7 @@
 //! connected. The leader refuses all others, so a broker that misses the announcement is safe too.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::client::{RelayRequest, Response};
@@ -15,6 +15,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::publishing_ids::{Fence, PublisherName};
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -61,13 +62,13 @@ impl FenceNotice {
 impl NamedPublisher {
     #[must_use]
     pub fn take_notices(&self) -> Vec<FenceNotice> {
-        std::mem::take(&mut lock(&self.mailbox.notices))
+        std::mem::take(&mut self.mailbox.notices.lock())
     }
 }
 
 impl Drop for NamedPublisher {
     fn drop(&mut self) {
-        lock(&self.relay.inner.publishers.0).remove(&self.key);
+        self.relay.inner.publishers.0.lock().remove(&self.key);
     }
 }
 
@@ -82,7 +83,7 @@ impl Relay {
     ) -> NamedPublisher {
         let mailbox = Arc::new(Mailbox { notices: Mutex::default(), wake });
         let key = (stream, name, Arc::as_ptr(&mailbox).addr());
-        lock(&self.inner.publishers.0).insert(key, Arc::clone(&mailbox));
+        self.inner.publishers.0.lock().insert(key, Arc::clone(&mailbox));
         NamedPublisher { relay: self.clone(), key, mailbox }
     }
 
@@ -157,14 +158,18 @@ impl Relay {
     /// One of them still has earlier messages under way.
     pub async fn announce_fence(&self, stream: QueueId, fence: Fence) -> Result<(), ErrorBody> {
         let namesakes = (stream, fence.name, 0)..=(stream, fence.name, usize::MAX);
-        let mailboxes: Vec<Arc<Mailbox>> = lock(&self.inner.publishers.0)
+        let mailboxes: Vec<Arc<Mailbox>> = self
+            .inner
+            .publishers
+            .0
+            .lock()
             .range(namesakes)
             .map(|(_, one)| Arc::clone(one))
             .collect();
         let mut answers = Vec::new();
         for mailbox in mailboxes {
             let (done, answer) = oneshot::channel();
-            let mut notices = lock(&mailbox.notices);
+            let mut notices = mailbox.notices.lock();
             notices.retain(|notice| !notice.is_overdue());
             notices.push(FenceNotice { fence, done });
             drop(notices);
@@ -175,8 +180,4 @@ impl Relay {
             ErrorBody::not_done(ErrorCode::TimedOut, "a publisher has messages under way")
         })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,6 @@
 //! The I/O layer around [`Freshness`]: ticks it, sends its requests, and applies its verdicts (G29).
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{BrokerRole, PeerReport, RelayRequest, Request, Response};
@@ -13,6 +13,7 @@ use bellwether_routing::freshness::{
 use bellwether_shard::telemetry::health::{Health, HealthIssue};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::MutexGuard;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
 use tracing::{debug, info, warn};
 
@@ -76,7 +77,7 @@ impl Relay {
     }
 
     pub(super) fn freshness(&self) -> MutexGuard<'_, Freshness> {
-        self.inner.freshness.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.freshness.lock()
     }
 
     fn observe(&self, catalog: &Catalog, probes: &Probes) -> Observation {

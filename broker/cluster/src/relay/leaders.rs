@@ -1,7 +1,7 @@
 //! Leader lookup, and waiting for a queue's leader to change. One task checks all waiters when the
 //! catalog changes, so that a declaration does not wake every subscription of the broker.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_coordinator::records::{
@@ -11,6 +11,7 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::publish::{LeaderLookup, Leadership};
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -264,7 +265,7 @@ impl Leaders {
     }
 
     fn waiters(&self) -> MutexGuard<'_, Waiters> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock()
     }
 }
 

@@ -37,8 +37,8 @@ mod tests;
 
 use std::collections::HashSet;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bellwether_protocol::client::DeliveredRun;
@@ -52,6 +52,7 @@ pub use fences::{FenceNotice, NamedPublisher};
 use leaders::{ClusterView, Leaders};
 pub use membership::{MemberUpdate, Membership};
 pub use offsets::{OnStoreFailure, Store};
+use parking_lot::Mutex;
 pub use subscription::{AwaitedPublish, InboxBudget, Subscription};
 use tokio_util::sync::CancellationToken;
 

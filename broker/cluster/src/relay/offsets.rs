@@ -2,7 +2,7 @@
 //! stores of all its clients, and has one request in flight for each stream.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::client::{
@@ -12,6 +12,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_protocol::names::{CursorName, QueueName, VirtualHost};
 use bellwether_protocol::stream::CURSORS_MAX;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -158,7 +159,7 @@ impl Relay {
     }
 
     fn pending_offsets(&self) -> MutexGuard<'_, HashMap<QueueId, Pending>> {
-        self.inner.offsets.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.offsets.0.lock()
     }
 }
 

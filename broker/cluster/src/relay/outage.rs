@@ -3,7 +3,6 @@
 //! A probe takes 2 s, and its verdict holds for less. An application may redeclare before every
 //! publish, so probes overlap in the background for as long as the verdict is in demand.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellwether_protocol::client::{Binding, RelayRequest, Request};
@@ -13,6 +12,7 @@ use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHos
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Relay;
@@ -57,7 +57,7 @@ impl Outage {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,7 +4,6 @@
 use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::pin::pin;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellwether_protocol::client::{DocumentVersion, RelayRequest, Request};
@@ -12,6 +11,7 @@ use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_routing::freshness::Declaration;
 use futures::future::join_all;
+use parking_lot::MutexGuard;
 use tokio::time::{sleep, timeout};
 
 use super::Relay;
@@ -58,7 +58,7 @@ impl Relay {
     }
 
     fn propagated(&self) -> MutexGuard<'_, HashSet<u64>> {
-        self.inner.propagated.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.propagated.lock()
     }
 
     async fn await_peers(&self, request: &RelayRequest, declaration: Declaration) {

@@ -3,12 +3,12 @@
 //! name the cursor, and may reach any broker, so all brokers remember the query for a while (G17).
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::RelayRequest;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::CursorName;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Relay;
 
@@ -60,7 +60,7 @@ impl Relay {
     }
 
     fn current_replays(&self) -> MutexGuard<'_, VecDeque<Expected>> {
-        let mut all = self.inner.replays.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.inner.replays.0.lock();
         while all.front().is_some_and(|oldest| oldest.queried_at.elapsed() > EXPECTED_FOR) {
             all.pop_front();
         }

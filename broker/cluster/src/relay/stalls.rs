@@ -1,8 +1,9 @@
 //! Stalls of this broker's process. What it reads from a socket just after one may have waited
 //! there since the stall began.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Relay;
 
@@ -39,7 +40,7 @@ impl Relay {
 
 impl Stalls {
     fn lock(&self) -> MutexGuard<'_, Times> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 //! The leader's takeover waits for the answers (guarantee G13).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bellwether_protocol::client::{RelayRequest, Request};
@@ -10,6 +10,7 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerIncarnation, Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::shard::RELAY_WAIT_MAX;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{sleep, timeout};
 
 use super::connection::Closure;
@@ -40,7 +41,7 @@ impl Subscriptions {
     }
 
     fn lock(&self) -> MutexGuard<'_, ByQueue> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_journal::Remnant;
@@ -12,6 +12,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_shard::publish::ShardPort;
 use bellwether_shard::shard::salvage::{FORKED_LOG, SalvageStep};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use super::local::LocalReplica;
@@ -117,7 +118,7 @@ impl Remnants {
     }
 
     fn scans(&self) -> MutexGuard<'_, HashMap<u64, Scan>> {
-        self.scans.lock().unwrap_or_else(PoisonError::into_inner)
+        self.scans.lock()
     }
 }
 

@@ -2,11 +2,10 @@
 //! queue's consumers wakes no other connection.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bellwether_protocol::names::QueueName;
-
-use super::lock;
+use parking_lot::Mutex;
 
 /// The number of consumers by queue and connection id. The consumer limits bound its size.
 #[derive(Clone, Default)]
@@ -21,7 +20,7 @@ pub(super) struct IndexEntry {
 impl ConsumerIndex {
     pub fn add(&self, queue: &QueueName, connection: u64) -> IndexEntry {
         let key = (queue.clone(), connection);
-        *lock(&self.0).entry(key.clone()).or_default() += 1;
+        *self.0.lock().entry(key.clone()).or_default() += 1;
         IndexEntry { index: self.clone(), key }
     }
 
@@ -29,7 +28,7 @@ impl ConsumerIndex {
     /// the number of those consumers.
     pub fn connections(&self, queue: &QueueName) -> Vec<(u64, u32)> {
         let all = (queue.clone(), 0)..=(queue.clone(), u64::MAX);
-        lock(&self.0).range(all).map(|((_, id), count)| (*id, *count)).collect()
+        self.0.lock().range(all).map(|((_, id), count)| (*id, *count)).collect()
     }
 }
 
@@ -41,7 +40,7 @@ impl IndexEntry {
 
 impl Drop for IndexEntry {
     fn drop(&mut self) {
-        let mut counts = lock(&self.index.0);
+        let mut counts = self.index.0.lock();
         match counts.get_mut(&self.key) {
             Some(count) if *count > 1 => *count -= 1,
             _ => _ = counts.remove(&self.key),

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::day_history::{DayHistory, MINUTE_MS};
 use super::history::add;
 use super::queue_days::joined;
-use super::{Statistics, lock, now_ms};
+use super::{Statistics, now_ms};
 use crate::auth::Rights;
 
 /// Older brokers keep no day of history.
@@ -46,7 +46,8 @@ impl Statistics {
         rights: &Rights,
         only: Option<&VirtualHost>,
     ) -> Vec<HistoryPoint> {
-        lock(&self.day)
+        self.day
+            .lock()
             .sum(|host| only.is_none_or(|only| only == host) && rights.in_host(host).is_some())
     }
 
@@ -64,7 +65,7 @@ impl Statistics {
             let text = format!("there is no queue {name} in virtual host {host}");
             return Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text));
         };
-        let recorded = lock(&self.queue_days).of(record.summary.id);
+        let recorded = self.queue_days.lock().of(record.summary.id);
         let Some(leader) = record.summary.leader else { return Ok(recorded) };
         match self.ask_if_supported(leader, ReportRequest::QueueDay(record.summary.id)).await {
             Some(StatsResponse::DayHistory(points)) => Ok(joined(recorded, &points)),
@@ -74,7 +75,7 @@ impl Statistics {
 
     /// This broker's record. The default virtual host is always present, and gives the times.
     pub(super) fn day_report(&self) -> Vec<HostReport> {
-        let day = lock(&self.day);
+        let day = self.day.lock();
         let hosts: BTreeSet<_> = day.keys().cloned().chain([VirtualHost::default()]).collect();
         let report = |name| HostReport { history: day.of(&name), name, clients: Vec::new() };
         hosts.into_iter().map(report).collect()
@@ -96,12 +97,12 @@ impl Statistics {
             self.tracker().end_minute(at_ms);
             let minute = self.gather_minute().await;
             self.record_queue_minutes(at_ms).await;
-            let is_young = lock(&self.day).point_count() < YOUNG_POINTS;
+            let is_young = self.day.lock().point_count() < YOUNG_POINTS;
             if is_young {
                 self.copy_longest_day().await;
             }
             if let Some(minute) = minute {
-                lock(&self.day).push(at_ms, minute);
+                self.day.lock().push(at_ms, minute);
             }
         }
     }
@@ -117,7 +118,7 @@ impl Statistics {
             has_answer = true;
             self.copy_queue_days(id).await;
             let theirs = DayHistory::new(hosts.into_iter().map(|host| (host.name, host.history)));
-            let mut own = lock(&self.day);
+            let mut own = self.day.lock();
             if theirs.point_count() > own.point_count() {
                 *own = theirs;
             }

@@ -16,8 +16,8 @@ use bellwether_shard::shard::statistics::StatisticsQuery;
 use futures::future::join_all;
 use tokio::time::sleep;
 
+use super::Statistics;
 use super::local::silent;
-use super::{Statistics, lock};
 use crate::auth::Rights;
 
 /// How often the virtual hosts with `max-bytes` are measured. Publishes overshoot for that long.
@@ -125,7 +125,7 @@ impl Statistics {
         let asked = live.iter().filter(|_| !hosts.is_empty());
         let answers = join_all(asked.map(|broker| self.ask(*broker, request.clone()))).await;
 
-        let mut reported = lock(&self.reported_bytes);
+        let mut reported = self.reported_bytes.lock();
         reported.retain(|broker, _| live.contains(broker));
         for (broker, answer) in live.iter().zip(answers) {
             let known = reported.entry(*broker).or_default();
@@ -144,7 +144,7 @@ impl Statistics {
     }
 
     fn stored_bytes(&self, host: &VirtualHost) -> u64 {
-        lock(&self.reported_bytes).values().filter_map(|known| known.get(host)).sum()
+        self.reported_bytes.lock().values().filter_map(|known| known.get(host)).sum()
     }
 
     async fn limit_use(

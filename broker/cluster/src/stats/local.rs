@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use super::registry::Census;
 use super::shedding::shed_own;
-use super::{LOCAL_TIMEOUT, Sources, Statistics, lock, millis, now_ms};
+use super::{LOCAL_TIMEOUT, Sources, Statistics, millis, now_ms};
 
 /// The virtual hosts with a history in one report. Each takes up to 4 KiB.
 const HISTORIES_MAX: usize = 2_000;
@@ -87,7 +87,7 @@ impl Statistics {
                 StatsResponse::QueueHistories(self.queue_minutes())
             }
             StatsRequest::Report(ReportRequest::QueueDays { after }) => {
-                StatsResponse::QueueHistories(lock(&self.queue_days).page(after))
+                StatsResponse::QueueHistories(self.queue_days.lock().page(after))
             }
             StatsRequest::Report(ReportRequest::UiSession(question)) => {
                 StatsResponse::UiSession(self.answer_ui_session(&question.0).await?)

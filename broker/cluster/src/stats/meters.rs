@@ -2,13 +2,11 @@
 //! them, so they take no samples and need no timer.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::stats::{ExchangeStats, HISTORY_STEP_MS, Meter, Rate};
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
-
-use super::lock;
+use parking_lot::Mutex;
 
 /// A rate is the average over the last complete bucket and the current one.
 const BUCKET: Duration = Duration::from_millis(HISTORY_STEP_MS / 2);
@@ -125,7 +123,7 @@ impl ExchangeMeters {
         if counts.0.is_empty() {
             return;
         }
-        let (now, mut table) = (Instant::now(), lock(&self.0));
+        let (now, mut table) = (Instant::now(), self.0.lock());
         for (exchange, new) in counts.0.drain(..) {
             let key = (host.clone(), exchange);
             if table.len() < EXCHANGES_MAX || table.contains_key(&key) {
@@ -140,7 +138,7 @@ impl ExchangeMeters {
     }
 
     pub(super) fn read(&self, now: Instant) -> Vec<ExchangeStats> {
-        let table = lock(&self.0);
+        let table = self.0.lock();
         let rows = table.iter().map(|((host, name), meters)| {
             let mut row = ExchangeStats::new(host.clone(), name.clone());
             row.published = meters.published.read(now);
@@ -159,7 +157,7 @@ impl ExchangeMeters {
         for row in rows {
             let is_idle = row.published.rate == Rate::default();
             if is_full && is_idle || !exists(&row.virtual_host, &row.name) {
-                lock(&self.0).remove(&(row.virtual_host, row.name));
+                self.0.lock().remove(&(row.virtual_host, row.name));
             }
         }
     }

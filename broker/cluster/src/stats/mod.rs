@@ -39,7 +39,7 @@ mod topology;
 mod tracker;
 mod ui_sessions;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use bellwether_protocol::client::stats::{StatsRequest, StatsResponse};
@@ -52,6 +52,7 @@ pub use counts::{ClientCounts, CountedConnection, LimitReached, Tenant};
 use day_history::DayHistory;
 pub use links::LinkDirectory;
 pub use meters::{ByteMeters, ClientMeters, ExchangeCounts, RateMeter};
+use parking_lot::{Mutex, MutexGuard};
 use peers::Peers;
 use queue_days::QueueDays;
 pub use registry::events::{ConnectionConsumers, ConsumerOutline, IndexedConsumer, login_failure};
@@ -183,12 +184,8 @@ impl Statistics {
     }
 
     fn tracker(&self) -> MutexGuard<'_, Tracker> {
-        lock(&self.tracker)
+        self.tracker.lock()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -2,7 +2,7 @@
 //! then skipped until it responds to a probe in the background.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_AMQP};
@@ -10,10 +10,11 @@ use bellwether_protocol::client::stats::{ReportRequest, StatsRequest, StatsRespo
 use bellwether_protocol::client::{Request, Response};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, QueueId};
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use super::{Statistics, lock};
+use super::Statistics;
 use crate::metadata::Catalog;
 use crate::relay::Relay;
 
@@ -64,7 +65,7 @@ impl Peers {
         broker: BrokerIncarnation,
         request: StatsRequest,
     ) -> Option<StatsResponse> {
-        if lock(&self.silent).contains(&broker) {
+        if self.silent.lock().contains(&broker) {
             return None;
         }
         let answer = timeout(PEER_TIMEOUT, self.relay.ask(broker, Request::Stats(request))).await;
@@ -73,7 +74,7 @@ impl Peers {
             Ok(Ok(_)) => debug!(broker.id = %broker, "unexpected answer instead of a report"),
             Ok(Err(error)) => debug!(broker.id = %broker, reason = %error.message, "no report"),
             Err(_elapsed) => {
-                if lock(&self.silent).insert(broker) {
+                if self.silent.lock().insert(broker) {
                     tokio::spawn(self.clone().probe(broker));
                 }
             }
@@ -94,6 +95,6 @@ impl Peers {
                 Err(_elapsed) => {}
             }
         }
-        lock(&self.silent).remove(&broker);
+        self.silent.lock().remove(&broker);
     }
 }

@@ -6,9 +6,9 @@ use bellwether_protocol::client::stats::{ReportRequest, StatsRequest, StatsRespo
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use futures::future::join_all;
 
+use super::Statistics;
 use super::day_history::KEYS_MAX;
 use super::queue_days::Histories;
-use super::{Statistics, lock};
 
 /// Older brokers keep a queue's history only while they lead it.
 const FEATURE_LEVEL_QUEUE_DAYS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
@@ -18,14 +18,14 @@ impl Statistics {
         let brokers = self.sources.catalog.members().into_keys();
         let asked = brokers.map(|id| self.queue_histories_of(id, ReportRequest::QueueMinutes));
         let minutes: Histories = join_all(asked).await.into_iter().flatten().collect();
-        let mut days = lock(&self.queue_days);
+        let mut days = self.queue_days.lock();
         days.retain(|queue| self.can_change_leader(queue));
         days.push(at_ms, minutes);
     }
 
     /// The last minute of the queues that this broker leads. Those that have a history come first.
     pub(super) fn queue_minutes(&self) -> Histories {
-        let recorded = lock(&self.queue_days).queues();
+        let recorded = self.queue_days.lock().queues();
         let active = self.tracker().active_queues();
         let is_new = |queue: &QueueId| {
             recorded.binary_search(queue).is_err() && self.can_change_leader(*queue)
@@ -46,7 +46,7 @@ impl Statistics {
                 return;
             }
             after = last;
-            lock(&self.queue_days).backfill(page);
+            self.queue_days.lock().backfill(page);
         }
     }
 

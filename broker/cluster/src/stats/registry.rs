@@ -7,8 +7,8 @@ pub(super) mod reports;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bellwether_metadata::events::Events;
 use bellwether_protocol::client::stats::{
@@ -20,12 +20,13 @@ use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::ConsumerKey;
 use bellwether_shard::telemetry::metrics::Counter;
 pub use offer::ShedOffer;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use self::events::ConnectionConsumers;
 use super::consumer_index::ConsumerIndex;
 use super::meters::{ByteMeters, ClientMeters, ExchangeMeters};
-use super::{lock, now_ms};
+use super::now_ms;
 use crate::auth::Origin;
 
 /// The most queues for which a connection is listed as a publisher.
@@ -171,7 +172,7 @@ impl Registry {
         mut stats: ConnectionStats,
         connection: Arc<dyn ListedConnection>,
     ) -> Registration {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.last_id += 1;
         let id = table.last_id;
         // Two load balancers can use the same port for one client address.
@@ -202,11 +203,11 @@ impl Registry {
 
     /// The connections from id `from` on, oldest first.
     pub(super) fn entries(&self, from: u64) -> Vec<Arc<Entry>> {
-        lock(&self.table).by_id.range(from..).map(|(_, entry)| Arc::clone(entry)).collect()
+        self.table.lock().by_id.range(from..).map(|(_, entry)| Arc::clone(entry)).collect()
     }
 
     pub(super) fn find(&self, name: &str) -> Option<Arc<Entry>> {
-        let table = lock(&self.table);
+        let table = self.table.lock();
         table.by_id.get(table.by_name.get(name)?).cloned()
     }
 
@@ -214,7 +215,7 @@ impl Registry {
     /// those consumers.
     pub(super) fn consuming(&self, queue: &QueueName) -> Vec<(Arc<Entry>, u32)> {
         let counts = self.consumers.connections(queue).into_iter();
-        let table = lock(&self.table);
+        let table = self.table.lock();
         counts.filter_map(|(id, count)| Some((Arc::clone(table.by_id.get(&id)?), count))).collect()
     }
 
@@ -230,7 +231,7 @@ impl Registry {
 
     /// Tells a connection to close, and stops listing it. Returns whether it existed.
     pub(super) fn close(&self, name: &str, reason: String) -> bool {
-        let id = lock(&self.table).by_name.get(name).copied();
+        let id = self.table.lock().by_name.get(name).copied();
         let Some(entry) = id.and_then(|id| self.remove(id)) else { return false };
         entry.send(Command::Close(reason));
         true
@@ -242,7 +243,7 @@ impl Registry {
             let ConnectionStats { name, user, virtual_host, .. } = &entry.stats;
             let counts = census.clients.entry((virtual_host.clone(), user.clone())).or_default();
             *counts = (counts.0 + 1, counts.1 + u64::from(entry.channels()));
-            let connection = lock(&entry.mailbox).as_ref().map(|open| Arc::clone(&open.connection));
+            let connection = entry.mailbox.lock().as_ref().map(|open| Arc::clone(&open.connection));
             let queues = connection.iter().flat_map(|open| open.ephemeral_queues());
             census.owners.extend(queues.map(|queue| (queue, name.clone(), user.clone())));
         }
@@ -252,7 +253,7 @@ impl Registry {
     /// The totals of connections and channels.
     pub(super) fn churn(&self) -> Churn {
         let mut churn = Churn::default();
-        churn.connections_opened.total = lock(&self.table).last_id;
+        churn.connections_opened.total = self.table.lock().last_id;
         churn.connections_closed.total = self.connections_closed.get();
         churn.channels_opened.total = self.channels_opened.get();
         churn.channels_closed.total = self.channels_closed.get();
@@ -260,7 +261,7 @@ impl Registry {
     }
 
     fn remove(&self, id: u64) -> Option<Arc<Entry>> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let entry = table.by_id.remove(&id)?;
         table.by_name.remove(&entry.stats.name);
         Some(entry)
@@ -273,7 +274,7 @@ impl Entry {
     }
 
     pub fn publishes_to(&self, queue: QueueId) -> bool {
-        lock(&self.targets).contains(&queue)
+        self.targets.lock().contains(&queue)
     }
 
     /// Asks the connection's task to describe itself. The answer fails if the connection ends.
@@ -285,7 +286,7 @@ impl Entry {
 
     fn send(&self, command: Command) {
         let connection = {
-            let mut mailbox = lock(&self.mailbox);
+            let mut mailbox = self.mailbox.lock();
             let Some(Mailbox { connection, commands }) = &mut *mailbox else { return };
             commands.retain(|old| match old {
                 Command::Inspect(_, reply) => !reply.is_closed(),
@@ -307,7 +308,7 @@ impl Registration {
         if !self.entry.has_commands.load(Ordering::Acquire) {
             return Vec::new();
         }
-        let mut mailbox = lock(&self.entry.mailbox);
+        let mut mailbox = self.entry.mailbox.lock();
         self.entry.has_commands.store(false, Ordering::Release);
         mailbox.as_mut().map(|open| std::mem::take(&mut open.commands)).unwrap_or_default()
     }
@@ -320,7 +321,7 @@ impl Registration {
 
     /// Lists the connection as a publisher of these queues.
     pub fn published_to(&self, queues: &[QueueId]) {
-        let mut targets = lock(&self.entry.targets);
+        let mut targets = self.entry.targets.lock();
         for queue in queues.iter().take(TARGETS_MAX) {
             if !targets.contains(queue) {
                 if targets.len() == TARGETS_MAX {
@@ -389,7 +390,7 @@ impl Drop for Registration {
         self.registry.connections_closed.increment();
         self.registry.channels_closed.add(self.entry.channels().into());
         // A listing that still holds the entry must not keep the connection's state alive.
-        let _mailbox = lock(&self.entry.mailbox).take();
+        let _mailbox = self.entry.mailbox.lock().take();
     }
 }
 

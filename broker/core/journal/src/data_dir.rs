@@ -6,9 +6,10 @@ pub(crate) mod restore;
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bellwether_protocol::ids::{BrokerId, ClusterId, StoreId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -258,7 +259,7 @@ impl DataDir {
         segments: &BTreeSet<StoreId>,
         next: SegmentSeq,
     ) -> Result<(), OpenError> {
-        let mut document = self.document.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut document = self.document.lock();
         let mut former = segments.clone();
         former.insert(StoreId(document.store));
         let former = former.into_iter().map(|store| store.0).collect();
@@ -286,7 +287,7 @@ impl DataDir {
     /// # Errors
     /// [`OpenError::OtherCluster`], or an I/O error.
     pub fn claim(&self, cluster: ClusterId) -> Result<(), OpenError> {
-        let mut document = self.document.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut document = self.document.lock();
         match document.cluster {
             Some(of) if of == cluster.0 => Ok(()),
             Some(of) => {
@@ -341,7 +342,7 @@ impl DataDir {
     /// Checks the identity file against the identity in memory. If they differ, rewrites the file
     /// and returns what was wrong. Blocks.
     pub(crate) fn repair_identity(&self) -> Result<Option<String>, RepairError> {
-        let document = self.document.lock().unwrap_or_else(PoisonError::into_inner);
+        let document = self.document.lock();
         let what = match read_all(&*self.disk, NAME) {
             Ok(bytes) if recover_from_bit_flip(&self.dir, &bytes).is_some() => {
                 format!("a bit flipped in {NAME}")
@@ -361,7 +362,7 @@ impl DataDir {
     }
 
     fn document(&self) -> Identity {
-        self.document.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.document.lock().clone()
     }
 }
 

@@ -1,10 +1,12 @@
 //! Journal metrics, readable at any time from any thread.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, OnceLock, Weak};
+use std::sync::{OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use crate::shared::{Shared, locked};
+use parking_lot::Mutex;
+
+use crate::shared::Shared;
 
 /// Upper bounds of the sync latency buckets, in microseconds; the last bucket has none.
 pub const SYNC_BUCKETS_US: [u64; 11] =
@@ -97,7 +99,7 @@ impl JournalMetrics {
     /// The number of group commits and probes, and the time that their writes and syncs took.
     #[must_use]
     pub fn sync_totals(&self) -> (u64, Duration) {
-        *locked(&self.sync_totals)
+        *self.sync_totals.lock()
     }
 
     /// Makes the journal thread add one sample to [`JournalMetrics::sync_totals`]. If it has no group
@@ -109,7 +111,7 @@ impl JournalMetrics {
     }
 
     pub(crate) fn add_to_sync_totals(&self, took: Duration) {
-        let mut totals = locked(&self.sync_totals);
+        let mut totals = self.sync_totals.lock();
         *totals = (totals.0 + 1, totals.1 + took);
     }
 

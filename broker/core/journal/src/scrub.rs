@@ -16,9 +16,10 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use tracing::{debug, error, warn};
 
 use crate::DataDir;
@@ -60,7 +61,7 @@ pub struct ScrubControl {
 
 impl ScrubControl {
     fn targets(&self) -> Vec<ScrubTarget> {
-        self.targets.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.targets.lock().clone()
     }
 
     pub fn set_rate(&self, bytes_per_second: u64) {
@@ -86,23 +87,21 @@ impl ScrubControl {
 
     /// Replaces the list of segments to scrub.
     pub fn set_targets(&self, targets: Vec<ScrubTarget>) {
-        *self.targets.lock().unwrap_or_else(PoisonError::into_inner) = targets;
+        *self.targets.lock() = targets;
     }
 
     pub fn stop(&self) {
-        *self.stopping.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.stopping.lock() = true;
         self.wake.notify_all();
     }
 
     /// Sleeps until the timeout passes or the rate changes. Returns `false` if the scrubber must
     /// stop.
     fn sleep(&self, timeout: Duration) -> bool {
-        let stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
-        let stopping = if *stopping || timeout.is_zero() {
-            stopping
-        } else {
-            self.wake.wait_timeout(stopping, timeout).unwrap_or_else(PoisonError::into_inner).0
-        };
+        let mut stopping = self.stopping.lock();
+        if !*stopping && !timeout.is_zero() {
+            self.wake.wait_for(&mut stopping, timeout);
+        }
         !*stopping
     }
 

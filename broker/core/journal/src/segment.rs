@@ -6,8 +6,10 @@ mod files;
 pub use files::OPEN_FILES_MAX;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::disk::{Disk, DiskFile};
 use crate::format::{COLD_FORMAT, Nonce, SegmentHeader, SegmentSeq};
@@ -78,18 +80,18 @@ impl Segment {
     }
 
     pub fn add_entries(&self, written: impl IntoIterator<Item = ScannedEntry>) {
-        let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.write();
         entries.get_or_insert_default().extend(written);
     }
 
     /// The entries of a segment that is being written to, ascending by position.
     pub fn open_entries(&self) -> RwLockReadGuard<'_, Option<Vec<ScannedEntry>>> {
-        self.entries.read().unwrap_or_else(PoisonError::into_inner)
+        self.entries.read()
     }
 
     /// Gives up the entry list and the file descriptor. Write the index file first.
     pub fn seal(&self) {
-        *self.entries.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.entries.write() = None;
         self.file.unpin();
     }
 

@@ -5,12 +5,13 @@
 //! shard has seen the completion, and [`crate::Logs::has_capacity`] limits those entries.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId, StoreId};
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
 
 use crate::format::{EntryHeader, SegmentSeq, Stamp};
 use crate::index::{IndexEntry, Location};
@@ -220,52 +221,50 @@ impl Shared {
     }
 
     pub fn send(&self, work: Work) {
-        locked(&self.inbox).work.push(work);
+        self.inbox.lock().work.push(work);
         self.wake.notify_one();
     }
 
     pub fn request_probe(&self) {
-        locked(&self.inbox).wants_probe = true;
+        self.inbox.lock().wants_probe = true;
         self.wake.notify_one();
     }
 
     /// Whether a probe was requested since the last call. A request ends every wait for work.
     pub fn take_probe_request(&self) -> bool {
-        std::mem::take(&mut locked(&self.inbox).wants_probe)
+        std::mem::take(&mut self.inbox.lock().wants_probe)
     }
 
     pub fn stop(&self) {
-        locked(&self.inbox).stopping = true;
+        self.inbox.lock().stopping = true;
         self.wake.notify_one();
     }
 
     /// Takes all queued work, waiting up to the timeout if there is none. The flag is `true` if the
     /// thread must stop.
     pub fn take_work(&self, timeout: Duration) -> (Vec<Work>, bool) {
-        let inbox = locked(&self.inbox);
+        let mut inbox = self.inbox.lock();
         let idle =
             |inbox: &mut Inbox| inbox.work.is_empty() && !inbox.stopping && !inbox.wants_probe;
-        let waited = self.wake.wait_timeout_while(inbox, timeout, idle);
-        let (mut inbox, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.wake.wait_while_for(&mut inbox, idle, timeout);
         (std::mem::take(&mut inbox.work), inbox.stopping)
     }
 
     /// Waits up to the timeout for work other than settles, or for a stop.
     pub fn wait_for_urgent_work(&self, timeout: Duration) {
         let can_wait = |inbox: &mut Inbox| inbox.work.iter().all(Work::can_wait) && !inbox.stopping;
-        let waited = self.wake.wait_timeout_while(locked(&self.inbox), timeout, can_wait);
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
+        self.wake.wait_while_for(&mut self.inbox.lock(), can_wait, timeout);
     }
 
     pub fn has_work(&self) -> bool {
-        !locked(&self.inbox).work.is_empty()
+        !self.inbox.lock().work.is_empty()
     }
 
     /// Posts completions to the shards, waking each shard once.
     pub fn notify_shards(&self, outcomes: impl IntoIterator<Item = (usize, Completion)>) {
         let mut told = vec![false; self.outboxes.len()];
         for (shard, outcome) in outcomes {
-            locked(&self.outboxes[shard]).push(outcome);
+            self.outboxes[shard].lock().push(outcome);
             told[shard] = true;
         }
         for shard in (0..told.len()).filter(|shard| told[*shard]) {
@@ -283,7 +282,7 @@ impl Shared {
     }
 
     pub fn take_completions(&self, shard: usize) -> Vec<Completion> {
-        std::mem::take(&mut locked(&self.outboxes[shard]))
+        std::mem::take(&mut self.outboxes[shard].lock())
     }
 
     /// The bytes of the journal's files that are neither live nor its reserve: the current segment
@@ -314,10 +313,4 @@ impl Shared {
         };
         self.level.swap(number, Relaxed) != number
     }
-}
-
-/// Ignores poisoning: a thread can only have panicked between two pushes, so the contents are
-/// consistent.
-pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

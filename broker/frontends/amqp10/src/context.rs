@@ -1,14 +1,15 @@
 //! What the sessions and links of one connection share, and how each gets its turn.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{self, Poll, Wake, Waker};
 
 use bellwether_amqp10::Error;
 use bellwether_amqp10::message::{Importer, METADATA_BYTES_MAX};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio_util::task::TaskTracker;
 
 use super::alarm::Alarm;
@@ -124,7 +125,7 @@ impl Context {
 
     pub fn touch_woken(&mut self) {
         self.touched.append(&mut self.alarm.take_released(&self.connection));
-        self.touched.append(&mut self.woken.lock().unwrap_or_else(PoisonError::into_inner));
+        self.touched.append(&mut self.woken.lock());
     }
 
     pub fn next_touched(&mut self) -> Option<Slot> {
@@ -165,7 +166,7 @@ impl Drop for Share {
 
 impl Wake for SlotWaker {
     fn wake(self: Arc<Self>) {
-        self.woken.lock().unwrap_or_else(PoisonError::into_inner).insert(self.slot);
+        self.woken.lock().insert(self.slot);
         (self.wake_connection)();
     }
 }

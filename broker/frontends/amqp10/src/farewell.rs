@@ -2,7 +2,7 @@
 //! requeued, because later ones must not overtake them if the client attaches again at once (G5).
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,7 @@ use bellwether_amqp10::Performative;
 use bellwether_frontends_common::upkeep::UNREAD_TIMEOUT;
 use bellwether_protocol::ids::QueueId;
 use futures::future::{BoxFuture, try_join_all};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
@@ -100,13 +101,13 @@ impl Farewell {
 impl Requeues {
     /// The requeue lasts until the token is dropped.
     pub fn begin(&self, queue: QueueId) -> TaskTrackerToken {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, running| !running.is_empty());
         all.entry(queue).or_default().token()
     }
 
     pub async fn finished(&self, queue: QueueId) {
-        let running = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&queue).cloned();
+        let running = self.0.lock().get(&queue).cloned();
         if let Some(running) = running {
             running.close();
             running.wait().await;

@@ -1,16 +1,16 @@
 //! The inbox of an MQTT or STOMP connection: how the publisher, the registry and its subscriptions
 //! reach its task.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{self, Poll};
 
 use bellwether_cluster::stats::ListedConnection;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use futures::task::AtomicWaker;
+use parking_lot::Mutex;
 
-use super::lock;
 use super::topology::Client;
 
 /// The number of a publish, and why a queue refused it, if one did.
@@ -35,12 +35,12 @@ impl Inbox {
     }
 
     pub fn answer(&self, number: u64, refusal: Option<Arc<ErrorBody>>) {
-        lock(&self.answers).push((number, refusal));
+        self.answers.lock().push((number, refusal));
         self.wake();
     }
 
     pub fn take_answers(&self) -> Vec<Answer> {
-        std::mem::take(&mut lock(&self.answers))
+        std::mem::take(&mut self.answers.lock())
     }
 
     /// Ready if the inbox was woken since it was last ready.

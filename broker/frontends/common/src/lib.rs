@@ -39,7 +39,6 @@ pub mod topology;
 pub mod upkeep;
 mod websocket;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use arrival::{Admitted, Arrival, Authenticated, CONNECT_BYTES_MAX, Entrance, Protocol};
@@ -58,10 +57,6 @@ pub const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A name that no other client will generate or guess.
 pub fn generated_name(prefix: &str) -> String {
     format!("{prefix}{:032x}", rand::random::<u128>())
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! returns the answers. It also finishes the publishes of connections that have ended.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_cluster::relay::AwaitedPublish;
@@ -18,6 +18,7 @@ use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::shard::input::PublishOrigin;
 use bellwether_topics::Address;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 
@@ -25,7 +26,7 @@ use super::command_order::AfterMessages;
 use super::inbox::Inbox;
 use super::leaders::Ports;
 use super::outbound::{ChannelId, Finished, Holder, Message, Outbound, Route, Terms};
-use super::{Published, Service, lock};
+use super::{Published, Service};
 
 /// Messages have the same channel, so that any two can share a batch.
 const CHANNEL: ChannelId = ChannelId { number: 0, opening: 0 };
@@ -90,7 +91,7 @@ pub(super) struct Outcomes {
 
 impl Outcomes {
     pub fn pass_to(&self, outbound: &mut Outbound, now: Instant, ports: &Ports<'_>) {
-        let outcomes = std::mem::take(&mut *lock(&self.waiting));
+        let outcomes = std::mem::take(&mut *self.waiting.lock());
         for outcome in outcomes {
             outbound.handle_outcome(now, outcome, ports);
         }
@@ -99,7 +100,7 @@ impl Outcomes {
 
 impl PublishOrigin for Outcomes {
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
-        lock(&self.waiting).extend(outcomes);
+        self.waiting.lock().extend(outcomes);
         self.arrived.notify_one();
     }
 }
@@ -141,13 +142,13 @@ impl Service {
 
     /// Whether any shared publisher holds messages at an operator's cap.
     pub(super) fn holds_at_caps(&self) -> bool {
-        lock(&self.publishers).values().any(|it| it.is_capped())
+        self.publishers.lock().values().any(|it| it.is_capped())
     }
 
     /// Whether a queue has no space for messages, as far as this broker knows.
     pub fn lacks_space(&self, host: &VirtualHost, queue: QueueId) -> bool {
-        let publisher = lock(&self.publishers).get(host).cloned();
-        publisher.is_some_and(|it| lock(&it.state).outbound.lacks_space_in(queue))
+        let publisher = self.publishers.lock().get(host).cloned();
+        publisher.is_some_and(|it| it.state.lock().outbound.lacks_space_in(queue))
             || self.catalog.lacks_disk_space(queue, self.metrics.disk_full.get() > 0)
     }
 }
@@ -155,7 +156,7 @@ impl Service {
 impl Publisher {
     /// Whether it holds messages at an operator's cap.
     pub(crate) fn is_capped(&self) -> bool {
-        lock(&self.state).outbound.is_capped()
+        self.state.lock().outbound.is_capped()
     }
 
     /// The publisher of `host`, which is started if necessary.
@@ -180,7 +181,7 @@ impl Publisher {
             tokio::spawn(service.closed.clone().run_until_cancelled_owned(running));
             publisher
         };
-        Arc::clone(lock(&service.publishers).entry(host.clone()).or_insert_with(start))
+        Arc::clone(service.publishers.lock().entry(host.clone()).or_insert_with(start))
     }
 
     /// Adds a message. Unless `route` has no queues, `sender` gets an answer.
@@ -192,7 +193,7 @@ impl Publisher {
         message: &Message<'_>,
         extras: Extras<'_>,
     ) {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         if !std::mem::replace(&mut state.has_new, true) {
             self.outcomes.arrived.notify_one();
         }
@@ -226,7 +227,7 @@ impl Publisher {
             // The connections that are ready to run add their messages first, for larger batches.
             tokio::task::yield_now().await;
             let (is_busy, retry_at) = {
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 state.pump(&self, &service);
                 state.update_metrics(&service, &host);
                 let retries = state.outbound.wake_at().into_iter().chain(state.commands.wake_at());
@@ -237,7 +238,7 @@ impl Publisher {
                 () = self.outcomes.arrived.notified() => {}
                 () = self.command_outcomes.arrived.notified() => {}
                 Ok(()) = changes.changed(), if is_busy => {
-                    let mut state = lock(&self.state);
+                    let mut state = self.state.lock();
                     state.outbound.recheck_leaders();
                     state.commands.recheck_leaders();
                 }
@@ -252,8 +253,8 @@ impl Publisher {
 
     /// Removes the publisher if it has no new message, and only its task and the table hold it.
     fn retire(self: &Arc<Self>, service: &Service, host: &VirtualHost) -> bool {
-        let mut publishers = lock(&service.publishers);
-        let is_unused = Arc::strong_count(self) == 2 && !lock(&self.state).has_new;
+        let mut publishers = service.publishers.lock();
+        let is_unused = Arc::strong_count(self) == 2 && !self.state.lock().has_new;
         is_unused && publishers.remove(host).is_some()
     }
 }

@@ -1,7 +1,7 @@
 //! What all AMQP, MQTT and STOMP connections share, and when the broker closes them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -20,6 +20,7 @@ use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_shard::telemetry::traces::Traces;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -275,7 +276,7 @@ impl Service {
     }
 
     fn closing_token(&self) -> MutexGuard<'_, CancellationToken> {
-        self.closing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.closing.lock()
     }
 
     /// A token of its own for one connection, so that connections share no lock when they poll it.

@@ -4,7 +4,7 @@
 //! client ports are full, and HTTP clients cannot fill the client ports.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_cluster::config::HttpListener;
@@ -14,6 +14,7 @@ use bellwether_cluster::listener::drain::drain;
 use bellwether_cluster::listener::transport::{Established, Transport, TransportError};
 use bellwether_cluster::listener::{Duplex, fd_limit};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -89,7 +90,7 @@ async fn accept(listener: HttpListener, transport: Transport, ports: &Arc<Ports>
 impl Ports {
     /// Takes a slot. The receiver resolves when a newer connection needs it.
     fn admit(&self, address: IpAddr) -> Result<oneshot::Receiver<()>, ErrorBody> {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         let per_address_max = self.connections_max.div_ceil(2);
         if slots.count(|owner| *owner == address) >= per_address_max {
             let text = format!("this address has {per_address_max} HTTP connections; close some");

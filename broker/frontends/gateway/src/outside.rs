@@ -3,7 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_cluster::auth::{Delegation, Outside, PasswordError, User};
@@ -11,6 +11,7 @@ use bellwether_identity::{self as identity, OAuth, Permission, SignIn};
 use bellwether_protocol::client::{LoginStart, Permissions, tag};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::VirtualHost;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tracing::debug;
 use zeroize::Zeroizing;
@@ -57,7 +58,7 @@ impl OutsideCaller {
     }
 
     fn lock(&self) -> MutexGuard<'_, Arc<User>> {
-        self.user.lock().unwrap_or_else(PoisonError::into_inner)
+        self.user.lock()
     }
 }
 

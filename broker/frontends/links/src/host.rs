@@ -1,7 +1,7 @@
 //! What the engine may use of this broker on behalf of one link.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bellwether_cluster::metadata::{Catalog, Declarations, ParameterChange};
 use bellwether_coordinator::records::ShovelProgress;
@@ -13,11 +13,11 @@ use bellwether_shovel::{
     Bookmark, Host, LocalExchange, Progress, QueueEnd, Socket, StoreError, Uri,
 };
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
 use super::memory::{Account, Budget};
 use bellwether_frontends_amqp as amqp;
 use bellwether_frontends_amqp::listener::InternalPort;
-use bellwether_frontends_common::lock;
 
 /// What all links of a broker share.
 pub struct Context {
@@ -144,11 +144,11 @@ impl Host for LinkHost {
     }
 
     fn reserve(&self, bytes: usize) -> bool {
-        lock(&self.memory).reserve(bytes as u64)
+        self.memory.lock().reserve(bytes as u64)
     }
 
     fn set_used_bytes(&self, bytes: usize) {
-        lock(&self.memory).used.set(bytes as u64);
+        self.memory.lock().used.set(bytes as u64);
     }
 }
 

@@ -1,7 +1,7 @@
 //! One link on this broker: its task and its status.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bellwether_cluster::metadata::ParameterChange;
@@ -10,13 +10,13 @@ use bellwether_protocol::client::Component;
 use bellwether_protocol::client::stats::{LinkActivity, LinkState, LinkStats};
 use bellwether_shovel::{Backlog, Ended, Monitor, State};
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, info, warn, warn_span};
 
 use super::host::{Context, LinkHost};
 use super::plan::{self, Planned};
-use bellwether_frontends_common::lock;
 
 /// The pause before a finished shovel tries again to delete its parameter.
 const DELETE_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -67,7 +67,7 @@ impl Runner {
 
     /// Asks the link to stop. With `clean_up`, it then deletes what it has created at its source.
     pub fn stop(&self, clean_up: Option<Backlog>) {
-        *lock(&self.shared.clean_up) = clean_up;
+        *self.shared.clean_up.lock() = clean_up;
         self.shared.stop.cancel();
     }
 
@@ -141,7 +141,7 @@ impl Shared {
             Ended::Stopped => {}
         }
         self.stop.cancelled().await;
-        let clean_up = *lock(&self.clean_up);
+        let clean_up = *self.clean_up.lock();
         if let Some(backlog) = clean_up {
             let backlog = match backlog {
                 // Nobody has asked for the messages beyond a finished shovel's count.

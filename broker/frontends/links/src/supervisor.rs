@@ -1,7 +1,7 @@
 //! The supervisor: keeps this broker's running links equal to its share of the plan.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::LinkHosts;
@@ -10,6 +10,7 @@ use bellwether_cluster::stats::LinkDirectory;
 use bellwether_protocol::client::stats::LinkStats;
 use bellwether_protocol::ids::BrokerId;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
@@ -104,7 +105,7 @@ impl Supervisor {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

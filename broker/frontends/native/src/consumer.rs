@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use bellwether_cluster::stats::IndexedConsumer;
@@ -21,6 +21,7 @@ use bellwether_shard::shard::input::{
     ConsumerKey, ConsumerSink, Lease, MessageSelector, ReadPermit,
 };
 use bellwether_shard::telemetry::memory::{PermitWaiter, PlaceInLine};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Service;
 use super::held_deliveries::HeldDeliveries;
@@ -104,11 +105,11 @@ impl ClientConsumer {
     }
 
     pub fn set_held(&self, held: Option<HeldDeliveries>) {
-        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = held;
+        *self.held.lock() = held;
     }
 
     pub fn update_held(&self, change: impl FnOnce(&mut HeldDeliveries)) {
-        if let Some(held) = &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(held) = &mut *self.held.lock() {
             change(held);
         }
     }
@@ -118,7 +119,7 @@ impl ClientConsumer {
     }
 
     pub fn set_indexed(&self, indexed: Option<IndexedConsumer>) {
-        *self.indexed.lock().unwrap_or_else(PoisonError::into_inner) = indexed;
+        *self.indexed.lock() = indexed;
     }
 
     /// Closes the consumer. Returns `false` if it was already closed.
@@ -152,7 +153,7 @@ impl ClientConsumer {
     }
 
     fn open_pulls(&self) -> MutexGuard<'_, VecDeque<RequestId>> {
-        self.pulls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pulls.lock()
     }
 
     /// Records that the socket has accepted the first bytes of the next `runs` runs.
@@ -166,7 +167,7 @@ impl ClientConsumer {
     }
 
     fn unwritten_runs(&self) -> MutexGuard<'_, VecDeque<OffsetRange>> {
-        self.unwritten.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unwritten.lock()
     }
 
     fn fail_open_pulls(&self) {
@@ -193,7 +194,7 @@ impl ClientConsumer {
     }
 
     fn take_attach_request(&self) -> Option<RequestId> {
-        self.attach_request.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.attach_request.lock().take()
     }
 }
 

@@ -2,11 +2,10 @@
 //! writer's exit. Its size is bounded by publish credit and by the number of consumers and their
 //! deliveries.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::SeqRange;
 use bellwether_shard::shard::input::{PublishOrigin, ShardInput};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// Events received since the reader last emptied the inbox.
@@ -32,7 +31,7 @@ pub(super) struct Inbox {
 
 impl Inbox {
     fn news(&self) -> MutexGuard<'_, InboxEvents> {
-        self.news.lock().unwrap_or_else(PoisonError::into_inner)
+        self.news.lock()
     }
 
     pub fn add(&self, add: impl FnOnce(&mut InboxEvents)) {

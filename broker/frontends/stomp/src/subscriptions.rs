@@ -1,7 +1,7 @@
 //! The subscriptions of one connection. Those that have messages take turns at the output.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_admission::Reads;
@@ -14,6 +14,7 @@ use bellwether_shard::names::QueueKind;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bellwether_stomp::{AckMode, Command, Frame, MessageId};
 use futures::future::{self, FutureExt};
+use parking_lot::Mutex;
 
 use super::feeds::{Feeds, too_slow};
 use super::subscription::{Source, Style, Subscription};
@@ -90,7 +91,7 @@ impl Subscriptions {
     pub fn waker(&self, slot: Slot, connection: &Connection) -> Arc<dyn Fn() + Send + Sync> {
         let (woken, wake) = (Arc::clone(&self.woken), connection.waker());
         Arc::new(move || {
-            woken.lock().unwrap_or_else(PoisonError::into_inner).insert(slot);
+            woken.lock().insert(slot);
             wake();
         })
     }
@@ -191,7 +192,7 @@ impl Subscriptions {
     /// Writes waiting messages while the output has room, and runs the checks that are due.
     pub fn advance(&mut self, connection: &mut Connection, reads: bool) -> Result<(), Exception> {
         self.reading_since = reads.then(|| self.reading_since.unwrap_or(connection.now));
-        self.ready.append(&mut self.woken.lock().unwrap_or_else(PoisonError::into_inner));
+        self.ready.append(&mut self.woken.lock());
         self.ready.insert(FEEDS);
         while !connection.is_output_full() && !connection.socket.is_broken {
             let later = self.ready.range(self.cursor.wrapping_add(1)..).next();

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -14,10 +14,11 @@ use bellwether_topics::{Answer, Command, CommandWriter, ConnectionId, Content, N
 use futures::StreamExt;
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{lock, unavailable};
+use super::unavailable;
 use bellwether_frontends_common::Service;
 
 /// The appends in flight. Later commands wait and share the next one.
@@ -65,7 +66,7 @@ impl Commands {
 
     /// Submits a command whose answer does not matter.
     pub fn tell(&self, command: &Command) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Command::Session(id, Step::DiscardWill | Step::Disconnect { with_will: false, .. }) =
             command
         {
@@ -78,7 +79,7 @@ impl Commands {
     }
 
     pub fn ask(&self, command: &Command) -> Commit {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_closed || state.writer.bytes() >= WAITING_BYTES_MAX {
             return Commit::refused(unavailable());
         }
@@ -90,7 +91,7 @@ impl Commands {
 
     /// Returns `false` if the log lacks an earlier command, as after an unclean election.
     pub fn answer(&self, number: u64, answer: Answer) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if number != state.next_answer {
             return false;
         }
@@ -107,16 +108,16 @@ impl Commands {
     }
 
     pub fn has_unanswered(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.next_answer < state.writer.next_number()
     }
 
     pub fn is_closed(&self) -> bool {
-        lock(&self.state).is_closed
+        self.state.lock().is_closed
     }
 
     pub fn close(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_closed = true;
         state.work = None;
         state.waiters.clear();
@@ -124,7 +125,7 @@ impl Commands {
 
     /// The connections that have discarded their wills, although the log may not have that.
     pub fn unanswered_discards(&self) -> Vec<ConnectionId> {
-        lock(&self.state).discards.iter().map(|(_, connection)| *connection).collect()
+        self.state.lock().discards.iter().map(|(_, connection)| *connection).collect()
     }
 
     /// Appends the commands as they are submitted, until the log refuses one for good.
@@ -161,7 +162,7 @@ impl Commands {
     }
 
     fn take(&self) -> (Vec<Content>, Option<TaskTrackerToken>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.charge.set(0);
         (state.writer.take(), state.work.take())
     }

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::hub::Hub;
-use super::{contents, lock, no_space, steward};
+use super::{contents, no_space, steward};
 
 /// On full disks, a round waits this long for the trim that the previous one has allowed.
 const PAUSE_WHEN_FULL: Duration = Duration::from_secs(2);
@@ -57,7 +57,7 @@ fn has_reserve(hub: &Hub) -> bool {
 }
 
 fn due_messages(hub: &Hub, lacks_space: bool) -> Vec<Published> {
-    let replaced_below = lock(&hub.snapshots).trim_offset(Instant::now());
+    let replaced_below = hub.snapshots.lock().trim_offset(Instant::now());
     let machine = hub.machine();
     let limit = replaced_below.min(machine.pinned_from(hub.now_ms()).unwrap_or(u64::MAX));
     let mut due =

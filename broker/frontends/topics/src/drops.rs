@@ -5,19 +5,20 @@
 //! that record. The publisher's broker therefore withholds the confirm until its own hub has read
 //! that far. No session ever exceeds its cap.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_cluster::metadata::DroppedPositions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_shard::shard::input::{PublishOrigin, QueuePublish};
 use bellwether_topics::Content;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::TopicLog;
 use super::drop_record::{DropRecord, Sent, fingerprint};
 use super::hub::Hub;
-use super::{TopicLog, lock};
 
 /// How long a confirm waits for the hub. The publish is then refused.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,9 +43,9 @@ impl Drops {
     /// Notes a message that the hub has applied.
     pub fn note(&self, content: &Content, is_dropped: bool) {
         if is_dropped {
-            lock(&self.record).note_dropped(content, Instant::now());
+            self.record.lock().note_dropped(content, Instant::now());
         } else {
-            lock(&self.record).note_taken(content);
+            self.record.lock().note_taken(content);
         }
     }
 
@@ -55,7 +56,7 @@ impl Drops {
 
     /// The indexes of the messages to refuse. Of equal messages, those are the last ones.
     fn claim(&self, fingerprints: &[u64], sent: Sent) -> Vec<u64> {
-        let mut record = lock(&self.record);
+        let mut record = self.record.lock();
         let mut positions = Vec::new();
         for (position, fingerprint) in fingerprints.iter().enumerate().rev() {
             if record.claim(*fingerprint, sent) {

@@ -5,8 +5,8 @@
 //! is held while the catalog is read.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use bellwether_admission::{AddressPermit, MessagePermit};
@@ -16,6 +16,7 @@ use bellwether_protocol::ids::{Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_topics::{Basis, Command, Content, Machine, NodeId, Rules};
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{Semaphore, watch};
 
 use super::barriers::Propagation;
@@ -27,7 +28,7 @@ use super::mailboxes::Mailboxes;
 use super::pacer::Activity;
 use super::quota::Offer;
 use super::steward::{self, Snapshots};
-use super::{Slot, TopicLog, limits, lock, reader, refill, unavailable};
+use super::{Slot, TopicLog, limits, reader, refill, unavailable};
 use bellwether_frontends_common::Service;
 use bellwether_frontends_common::outbound::{Message, Route};
 
@@ -179,15 +180,15 @@ impl Hub {
     }
 
     pub fn machine(&self) -> RwLockReadGuard<'_, Machine> {
-        self.machine.read().unwrap_or_else(PoisonError::into_inner)
+        self.machine.read()
     }
 
     pub fn machine_mut(&self) -> RwLockWriteGuard<'_, Machine> {
-        self.machine.write().unwrap_or_else(PoisonError::into_inner)
+        self.machine.write()
     }
 
     pub fn is_applying(&self) -> bool {
-        self.machine.try_read().is_err()
+        self.machine.try_read().is_none()
     }
 
     /// Reads the state on another thread, because a large one would hold up the runtime.
@@ -242,16 +243,16 @@ impl Hub {
     }
 
     pub fn set_subscription(&self, subscription: Option<Subscription>) {
-        *lock(&self.subscription) = subscription;
+        *self.subscription.lock() = subscription;
     }
 
     /// Keeps the subscription's present progress as the basis of all commands.
     pub fn pin_basis(&self) {
-        *lock(&self.pinned_basis) = self.read_basis();
+        *self.pinned_basis.lock() = self.read_basis();
     }
 
     pub fn unpin_basis(&self) {
-        *lock(&self.pinned_basis) = None;
+        *self.pinned_basis.lock() = None;
     }
 
     /// Whether the log of `epoch` may lack records that this hub has applied, for all that it knows.
@@ -261,12 +262,12 @@ impl Hub {
     }
 
     fn basis(&self) -> Option<Basis> {
-        let pinned = *lock(&self.pinned_basis);
+        let pinned = *self.pinned_basis.lock();
         pinned.or_else(|| self.read_basis())
     }
 
     fn read_basis(&self) -> Option<Basis> {
-        let progress = lock(&self.subscription).as_ref()?.read_progress()?;
+        let progress = self.subscription.lock().as_ref()?.read_progress()?;
         Some(Basis { epoch: progress.epoch, end: progress.next })
     }
 

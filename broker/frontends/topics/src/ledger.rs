@@ -4,12 +4,11 @@
 //! together stay within one *budget* of memory and one of disk space. A log's *share* is the part of
 //! a budget that is reserved for it (see `bellwether_topics::Quota`).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_topics::{Load, Sharing};
-
-use super::lock;
+use parking_lot::Mutex;
 
 /// How long a starting broker expects its logs to load. One that takes longer may have stopped, and
 /// must not hold up the quotas of the others.
@@ -70,7 +69,7 @@ impl Ledger {
     }
 
     pub fn sum(&self) -> Entry {
-        *lock(&self.sum)
+        *self.sum.lock()
     }
 
     /// Whether the sum may still lack large logs.
@@ -97,7 +96,7 @@ impl Account {
 
     /// Records the load of a log that was offered another share.
     pub fn record_offer(&self, load: Load) {
-        let entry = *lock(&self.entry);
+        let entry = *self.entry.lock();
         self.replace(Entry { load, ..entry });
     }
 
@@ -105,7 +104,7 @@ impl Account {
     /// memory limit is half of the memory pool. Quotas add two reserves of a sixth of the budget
     /// each, so that all logs together can just fill the pool.
     pub fn sharing(&self) -> Sharing {
-        let own = lock(&self.entry);
+        let own = self.entry.lock();
         let budget = |limit: u64| limit.saturating_add(limit / 2);
         let others = self.ledger.sum().replacing(*own, Entry::default());
         Sharing {
@@ -117,9 +116,9 @@ impl Account {
     }
 
     fn replace(&self, new: Entry) {
-        let mut own = lock(&self.entry);
+        let mut own = self.entry.lock();
         if *own != new {
-            let mut sum = lock(&self.ledger.sum);
+            let mut sum = self.ledger.sum.lock();
             *sum = sum.replacing(*own, new);
             *own = new;
         }

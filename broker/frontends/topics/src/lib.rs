@@ -39,8 +39,8 @@ mod takeover;
 mod wills;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellwether_cluster::metadata::{DroppedPositions, TopicSubscribers};
@@ -57,6 +57,7 @@ use futures::future::{BoxFuture, join_all};
 use hub::Hub;
 use ledger::{Account, Ledger};
 pub use log::TopicLog;
+use parking_lot::Mutex;
 pub use session::{FilterChange, Session};
 pub use takeover::Claimant;
 use tokio::sync::watch;
@@ -173,7 +174,7 @@ impl Hubs {
     }
 
     fn loaded(&self) -> Vec<Arc<Hub>> {
-        let slots = lock(&self.slots);
+        let slots = self.slots.lock();
         slots.values().filter_map(|slot| slot.borrow().clone()).map(|log| log.hub).collect()
     }
 
@@ -190,7 +191,7 @@ impl Hubs {
             tokio::spawn(self.stop.clone().run_until_cancelled_owned(running));
             slot
         };
-        lock(&self.slots).entry(queue).or_insert_with(start).subscribe()
+        self.slots.lock().entry(queue).or_insert_with(start).subscribe()
     }
 
     /// Replaces each hub that fails, until the log is deleted.
@@ -216,7 +217,7 @@ impl Hubs {
             hub.close();
             sleep(RETRY_INTERVAL).await;
             if self.service.catalog.topic_log(&host) != Some(queue) {
-                lock(&self.slots).remove(&queue);
+                self.slots.lock().remove(&queue);
                 return;
             }
             has_unreported_loss = hub.has_unreported_loss();
@@ -242,30 +243,30 @@ impl TopicSubscribers for Hubs {
         keys: &[&RoutingKey],
         headers: Option<&Bytes>,
     ) -> Option<bool> {
-        let log = lock(&self.slots).get(&queue)?.borrow().clone()?;
+        let log = self.slots.lock().get(&queue)?.borrow().clone()?;
         let is_behind = log.is_behind();
         let has_subscribers = log.hub.machine().has_subscribers(keys, headers);
         (has_subscribers || !is_behind).then_some(has_subscribers)
     }
 
     fn has_session(&self, queue: QueueId, client_id: &str) -> bool {
-        let log = lock(&self.slots).get(&queue).and_then(|slot| slot.borrow().clone());
+        let log = self.slots.lock().get(&queue).and_then(|slot| slot.borrow().clone());
         log.is_some_and(|log| log.hub.machine().has_session(client_id))
     }
 
     fn watch_for_drops(self: Arc<Self>, publish: &mut QueuePublish, dropped: DroppedPositions) {
         // A broker that has just started may get a publish before its monitor has found the log.
-        if !lock(&self.slots).contains_key(&publish.queue) {
+        if !self.slots.lock().contains_key(&publish.queue) {
             self.discover();
         }
-        if let Some(slot) = lock(&self.slots).get(&publish.queue) {
+        if let Some(slot) = self.slots.lock().get(&publish.queue) {
             drops::watch(slot.subscribe(), publish, dropped);
         }
     }
 
     fn is_starting(&self, queue: QueueId) -> bool {
         let is_loaded = |slot: &Slot| slot.borrow().as_ref().is_some_and(|log| !log.is_behind());
-        self.ledger.is_within_startup() && !lock(&self.slots).get(&queue).is_some_and(is_loaded)
+        self.ledger.is_within_startup() && !self.slots.lock().get(&queue).is_some_and(is_loaded)
     }
 
     fn await_limits(&self) -> BoxFuture<'_, ()> {
@@ -288,8 +289,4 @@ fn unavailable() -> ErrorBody {
 fn no_space() -> ErrorBody {
     let text = "the disks of the virtual host's topic log are too full; free space, then try again";
     ErrorBody::not_done(ErrorCode::DiskFull, text)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,15 +1,14 @@
 //! The inboxes of a hub's connections. The reader fills them, and each connection empties its own.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_topics::{ConnectionId, End, Event, Inbox, Limits};
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
-
-use super::lock;
 
 /// Shedding stops at this many quarters of the budget, so that it is not needed again at once.
 const SHED_TO_QUARTERS: u64 = 3;
@@ -36,7 +35,7 @@ impl Mailboxes {
     }
 
     pub fn table(&self) -> MutexGuard<'_, Table> {
-        lock(&self.table)
+        self.table.lock()
     }
 
     pub fn waiting(&self) -> u64 {
@@ -45,7 +44,7 @@ impl Mailboxes {
 
     /// Changes an inbox, and counts what it has gained or dropped.
     pub fn update<T>(&self, mailbox: &Mailbox, change: impl FnOnce(&mut Inbox) -> T) -> T {
-        let mut inbox = lock(&mailbox.inbox);
+        let mut inbox = mailbox.inbox.lock();
         let before = inbox.waiting();
         let was_open = inbox.ended().is_none();
         let result = change(&mut inbox);
@@ -72,7 +71,7 @@ impl Mailboxes {
         let share = target / table.len().max(1) as u64;
         let mut full = Vec::new();
         for mailbox in table.values() {
-            let inbox = lock(&mailbox.inbox);
+            let inbox = mailbox.inbox.lock();
             if inbox.waiting() > 1 && inbox.memory() > share {
                 full.push((inbox.memory(), mailbox));
             }

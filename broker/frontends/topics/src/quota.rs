@@ -1,13 +1,12 @@
 //! Offering quotas. The steward has one at a time on its way into the log, and the ledger reserves
 //! its share from the start.
 
-use std::sync::Mutex;
-
 use bellwether_protocol::error::ErrorBody;
 use bellwether_topics::{Command, Machine, Quota, Shortage};
+use parking_lot::Mutex;
 
+use super::Commit;
 use super::hub::Hub;
-use super::{Commit, lock};
 
 /// The quota that this hub has appended and its state has not taken, with its command's number.
 #[derive(Default)]
@@ -15,15 +14,15 @@ pub(super) struct Offer(Mutex<Option<(u64, Quota)>>);
 
 impl Offer {
     pub fn quota(&self) -> Option<Quota> {
-        lock(&self.0).map(|(_, quota)| quota)
+        self.0.lock().map(|(_, quota)| quota)
     }
 
     pub fn note_answer(&self, answered: u64) {
-        lock(&self.0).take_if(|(number, _)| *number == answered);
+        self.0.lock().take_if(|(number, _)| *number == answered);
     }
 
     pub fn note_taken_early(&self, taken: Quota) {
-        lock(&self.0).take_if(|(_, quota)| *quota == taken);
+        self.0.lock().take_if(|(_, quota)| *quota == taken);
     }
 }
 
@@ -63,13 +62,13 @@ fn offer(
     choose: impl FnOnce(&Machine) -> Option<Quota>,
 ) -> Result<Option<Commit>, ErrorBody> {
     let machine = hub.machine();
-    let _granting = lock(&hub.account.ledger.granting);
+    let _granting = hub.account.ledger.granting.lock();
     if hub.offer.quota().is_some() {
         return Ok(None);
     }
     let Some(quota) = choose(&machine) else { return Ok(None) };
     let commit = hub.commands.ask(&Command::SetQuota(quota));
-    *lock(&hub.offer.0) = Some((commit.number()?, quota));
+    *hub.offer.0.lock() = Some((commit.number()?, quota));
     hub.account.record_offer(machine.load(Some(quota)));
     Ok(Some(commit))
 }

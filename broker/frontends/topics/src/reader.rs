@@ -17,7 +17,7 @@ use super::load::{self, Until};
 use super::mailboxes::Table;
 use super::read_ahead::{ReadAhead, Waiting};
 use super::source::Source;
-use super::{limits, lock, steward};
+use super::{limits, steward};
 
 /// A turn ends after this time, or after this many bytes of records.
 const TURN_MAX: Duration = Duration::from_millis(10);
@@ -191,7 +191,7 @@ impl Reader<'_> {
             }
         };
         hub.drops.advance(machine.offset());
-        lock(&hub.snapshots).add_bytes(bytes, machine.totals().bytes);
+        hub.snapshots.lock().add_bytes(bytes, machine.totals().bytes);
         let used = || machine.unstored_bytes() + ITEM_BYTES * hub.mailboxes.waiting();
         self.limit_memory(&table, used);
         self.charge.set(machine.totals().bytes + machine.cached_bytes() + used());
@@ -231,7 +231,7 @@ impl Reader<'_> {
             Effect::Probed => hub.commands.tell(&Command::Tick),
             Effect::Pinged(node, number) => hub.commands.tell(&Command::Pong(node, number)),
             Effect::Evicted => self.failure = Some("the other brokers took this one for dead"),
-            Effect::Snapshot(at) => lock(&hub.snapshots).complete(at, Instant::now()),
+            Effect::Snapshot(at) => hub.snapshots.lock().complete(at, Instant::now()),
             Effect::Count(_) if !self.counts || !self.has_joined => {}
             Effect::Count(Count::Dropped) => metrics.topic_dropped_session_full.increment(),
             Effect::Count(Count::Expired) => metrics.topic_dropped_expired.increment(),

@@ -1,7 +1,7 @@
 //! A connection's hold on its session.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -10,12 +10,13 @@ use bellwether_topics::{
     Answer, Command, Connect, ConnectionId, Content, End, Filter, Inbox, NameHash, Outgoing,
     RetainHandling, Step, Subscription,
 };
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::hub::Hub;
 use super::mailboxes::Mailbox;
-use super::{Commit, barriers, lock, refill, unavailable};
+use super::{Commit, barriers, refill, unavailable};
 
 /// The most filters in one command, so that no packet makes a command too large for the log.
 const FILTERS_PER_COMMAND: usize = 128;
@@ -175,11 +176,11 @@ impl Session {
     }
 
     pub fn ended(&self) -> Option<End> {
-        lock(&self.mailbox.inbox).ended()
+        self.mailbox.inbox.lock().ended()
     }
 
     pub fn is_persistent(&self) -> bool {
-        lock(&self.mailbox.inbox).is_persistent()
+        self.mailbox.inbox.lock().is_persistent()
     }
 
     /// Ends the connection. `expiry_s` replaces a persistent session's expiry.
@@ -197,7 +198,7 @@ impl Session {
         loop {
             match timeout(PAUSE_MAX, &mut round).await {
                 Ok(result) => return result.map_err(|_| unavailable())?,
-                Err(_) if lock(&self.mailbox.inbox).waiting() > 0 => return Ok(()),
+                Err(_) if self.mailbox.inbox.lock().waiting() > 0 => return Ok(()),
                 Err(_) => {}
             }
         }

@@ -28,7 +28,7 @@ use tracing::debug;
 
 use super::hub::Hub;
 use super::wills::Forwarder;
-use super::{compaction, delayed_wills, limits, lock, no_space, offline, quota, unavailable};
+use super::{compaction, delayed_wills, limits, no_space, offline, quota, unavailable};
 use bellwether_frontends_common::Service;
 
 /// How often an active hub checks each duty. Wills and expiries can be this much late.
@@ -211,7 +211,7 @@ fn no_deadline(_: &Hub) -> Option<Instant> {
 fn next_trim(hub: &Hub) -> Option<Instant> {
     let now = Instant::now();
     let is_pinned = hub.machine().pinned_from(hub.now_ms()).is_some();
-    if is_pinned { Some(now) } else { lock(&hub.snapshots).next_trim(now) }
+    if is_pinned { Some(now) } else { hub.snapshots.lock().next_trim(now) }
 }
 
 /// Logs a failure. Returns whether the duty has succeeded.
@@ -282,7 +282,7 @@ async fn write_snapshot(hub: &Arc<Hub>) -> Result<(), ErrorBody> {
     let bytes = hub.machine().totals().bytes;
     let fits =
         || bytes <= SNAPSHOT_BYTES_MAX_WHEN_FULL || !hub.service.lacks_space(&hub.host, hub.queue);
-    let is_due = lock(&hub.snapshots).is_due(bytes);
+    let is_due = hub.snapshots.lock().is_due(bytes);
     if !is_due {
         return Ok(());
     }
@@ -306,7 +306,7 @@ async fn keep_trimming(hub: &Hub) -> Infallible {
     let mut pacer = hub.activity.pacer(INTERVAL);
     loop {
         let mut deadline = next_trim(hub);
-        let replaced_below = lock(&hub.snapshots).trim_offset(Instant::now());
+        let replaced_below = hub.snapshots.lock().trim_offset(Instant::now());
         let below = {
             let machine = hub.machine();
             let pinned_from = machine.pinned_from(hub.now_ms()).unwrap_or(u64::MAX);

@@ -2,10 +2,10 @@
 //! one bind, so a changed password costs one failed attempt per broker, and locks no account.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bellwether_protocol::names::UserName;
+use parking_lot::{Mutex, MutexGuard};
 use ring::hmac;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -97,7 +97,7 @@ impl LoginCache {
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<CacheKey, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }
 

@@ -5,7 +5,6 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, USER_AGENT};
 use hyper::{Request, StatusCode};
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -282,7 +282,7 @@ impl Client {
     /// The name of a refused login is not logged, because people type their password there.
     pub fn log_denial(&self, question: &Question, verdict: &Verdict) {
         let explanation = verdict.explanation();
-        let mut logged_at = self.denial_logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged_at = self.denial_logged_at.lock();
         if explanation.is_empty() || logged_at.is_some_and(|at| at.elapsed() < DENIAL_LOG_INTERVAL)
         {
             return;

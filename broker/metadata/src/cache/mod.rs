@@ -36,9 +36,7 @@ mod watcher;
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{
-    Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
-};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -47,6 +45,7 @@ use bellwether_coordinator::coordinator::Coordinator;
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ClusterId, QueueId, StoreId};
 use bellwether_shard::publish::{PeerPort, ShardPort};
 use bellwether_shard::routing_gate::RoutingGate;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use self::own_deletes::OwnDeletes;
@@ -323,7 +322,7 @@ impl Catalog {
 
     /// Asks the watcher to read the states of these queues again.
     pub(super) fn reread(&self, queues: Vec<QueueId>) {
-        self.shared.rereads.lock().unwrap_or_else(PoisonError::into_inner).extend(queues);
+        self.shared.rereads.lock().extend(queues);
         self.shared.reread.notify_one();
     }
 }
@@ -341,15 +340,15 @@ impl Catalog {
 
 impl Shared {
     fn reading_since(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.reading_since.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reading_since.lock()
     }
 
     fn tree(&self) -> RwLockReadGuard<'_, Tree> {
-        self.tree.read().unwrap_or_else(PoisonError::into_inner)
+        self.tree.read()
     }
 
     fn tree_mut(&self) -> RwLockWriteGuard<'_, Tree> {
-        self.tree.write().unwrap_or_else(PoisonError::into_inner)
+        self.tree.write()
     }
 
     fn session(&self) -> Option<Arc<dyn Coordinator>> {

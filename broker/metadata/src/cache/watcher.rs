@@ -6,8 +6,8 @@
 mod full_read;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Coordinator, Document, Path, ReadError, SessionEvent};
@@ -289,9 +289,7 @@ impl Watcher {
         self.apply_inputs(session, events).await?;
         let (refreshed, mut left) = (self.waiting.len(), self.pending.count_due(Instant::now()));
         loop {
-            let rereads = std::mem::take(
-                &mut *self.shared.rereads.lock().unwrap_or_else(PoisonError::into_inner),
-            );
+            let rereads = std::mem::take(&mut *self.shared.rereads.lock());
             if !rereads.is_empty() {
                 self.reread(session, rereads.into_iter().collect()).await?;
             }
@@ -489,7 +487,7 @@ impl Watcher {
         }
         let done = self.reread_now(session, &queues).await;
         if done.is_err() {
-            self.shared.rereads.lock().unwrap_or_else(PoisonError::into_inner).extend(queues);
+            self.shared.rereads.lock().extend(queues);
         }
         done
     }

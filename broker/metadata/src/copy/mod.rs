@@ -19,7 +19,7 @@ mod tests;
 pub mod withdrawals;
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 use bellwether_coordinator::coordinator::{Coordinator, Path, Version};
@@ -35,6 +35,7 @@ use bellwether_journal::NewerFormat;
 use bellwether_journal::disk::Disk;
 use bellwether_protocol::ids::{Member, QueueId};
 use bellwether_shard::names::QueueKind;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 pub use self::counted::Counted;
@@ -211,7 +212,7 @@ impl MetadataCopy {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -9,12 +9,13 @@
 //! ```
 
 use std::io::{self, IoSlice};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::Path;
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::rebuild::copy::{Counter, Edits};
 use bellwether_journal::disk::{Disk, DiskFile};
+use parking_lot::Mutex;
 use tracing::error;
 
 use super::MetadataCopy;
@@ -79,7 +80,7 @@ impl MetadataCopy {
 
 impl StampFile {
     fn write(&self, stamp: Counter) -> io::Result<()> {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock();
         if written.is_some_and(|written| written.compare(stamp).is_ge()) {
             return Ok(());
         }

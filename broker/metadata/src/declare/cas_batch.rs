@@ -7,12 +7,13 @@
 //! aborts the rest of its batch, which is then resent with the same expected versions.
 
 use std::collections::{HashSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_coordinator::coordinator::{Coordinator, Path, Version, Write, WriteError};
 use bellwether_replication::CasOutcome;
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// Maximum number of changes per multi-write. Every server applies a write as a unit and notifies
@@ -83,7 +84,7 @@ impl CasBatcher {
     }
 
     fn lock_queue(&self) -> MutexGuard<'_, BatchQueue> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// Writes batches until the queue is empty.

@@ -9,7 +9,7 @@
 //!   fails, the queue may exist, so a message to it is not confirmed.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Conflict, Write, WriteError};
@@ -19,6 +19,7 @@ use bellwether_protocol::client::Binding;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::names::ephemeral;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -76,7 +77,7 @@ impl DeferredCreates {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<QueueId, DeferredCreate>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

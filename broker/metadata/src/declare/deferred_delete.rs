@@ -5,7 +5,6 @@
 //! brings the queue back (G8).
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Document, Path, Write};
@@ -13,6 +12,7 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::names::ephemeral;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -90,7 +90,7 @@ impl DeferredDeletes {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<QueueId, DeferredDelete>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -7,12 +7,13 @@
 //! at most N - 1.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bellwether_protocol::client::{Destination, QuotaKind, QuotaUsage, limit};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -55,7 +56,7 @@ pub(crate) struct DeclarationsInFlight {
 
 impl DeclarationsInFlight {
     fn of_host(&self, host: &VirtualHost) -> Arc<InFlight> {
-        let mut by_host = self.by_host.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_host = self.by_host.lock();
         by_host.retain(|_, in_flight| Arc::strong_count(in_flight) > 1);
         Arc::clone(by_host.entry(host.clone()).or_default())
     }

@@ -171,7 +171,7 @@ async fn queues_that_block_a_drain_are_named_in_the_preview_and_during_the_drain
     let drained = Some((BrokerId(1), Drain::Copies));
     assert_eq!(named(&one, drained).await, (vec![2], vec![]));
     let resigned = Some((BrokerId(1), Drain::Leaderships));
-    let stuck = (Moved::Leadership, false, 1, "orders".to_owned());
+    let stuck = (MoveKind::Leadership, false, 1, "orders".to_owned());
     assert_eq!(named(&one, resigned).await, (vec![2], vec![stuck]));
 
     two.declarations
@@ -182,11 +182,11 @@ async fn queues_that_block_a_drain_are_named_in_the_preview_and_during_the_drain
         catalog.queue_named(&host(), &queue("wide")).is_some()
     })
     .await;
-    let missing = (Moved::Copy, true, 3, "wide".to_owned());
+    let missing = (MoveKind::Copy, true, 3, "wide".to_owned());
     assert_eq!(named(&one, None).await, (vec![1, 2], vec![missing]));
     // The real drain reports the same as the preview.
     one.declarations.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
-    let leaving = (Moved::Copy, false, 3, "wide".to_owned());
+    let leaving = (MoveKind::Copy, false, 3, "wide".to_owned());
     let now = named(&one, None).await;
     assert_eq!(now, (vec![1], vec![leaving]));
     assert_eq!(named(&one, Some((BrokerId(2), Drain::Copies))).await, now);

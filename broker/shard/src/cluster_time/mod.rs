@@ -11,11 +11,11 @@ mod tests;
 mod timeline;
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use agreement::{Agreement, Reading};
 use bellwether_protocol::ids::BrokerId;
+use parking_lot::{Mutex, MutexGuard};
 pub use timeline::Timeline;
 
 const UNKNOWN: i64 = i64::MIN;
@@ -93,6 +93,6 @@ impl ClusterTime {
     }
 
     fn agreement(&self) -> MutexGuard<'_, Agreement> {
-        self.agreement.lock().unwrap_or_else(PoisonError::into_inner)
+        self.agreement.lock()
     }
 }

@@ -9,13 +9,14 @@ mod generations;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::{BrokerId, QueueId, Seq};
 use bellwether_queue::OwnProducer;
 use generations::{BUCKETS, Generations, bucket_of};
 pub use generations::{Generation, Hold};
+use parking_lot::{Mutex, MutexGuard};
 
 /// How often a broker advances its floors and reports them.
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -148,6 +149,6 @@ impl RetryFloors {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -7,12 +7,13 @@
 //! overtake them (guarantee G5).
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use bellwether_protocol::ids::QueueId;
+use parking_lot::{RwLock, RwLockWriteGuard};
 
 use crate::telemetry::metrics::Metrics;
 
@@ -199,7 +200,7 @@ impl Leases {
     }
 
     fn entries(&self) -> RwLockWriteGuard<'_, HashMap<QueueId, Entry>> {
-        self.entries.write().unwrap_or_else(PoisonError::into_inner)
+        self.entries.write()
     }
 }
 

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bellwether_protocol::ids::BrokerId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Rate-limits the data sent to each broker for new replicas, across all queues.
@@ -34,7 +34,7 @@ impl Pacer {
             Duration::from_secs_f64(bytes as f64 / self.bytes_per_second.load(Relaxed) as f64);
         let now = Instant::now();
         let until = {
-            let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut free_at = self.free_at.lock();
             let free_at = free_at.entry(to).or_insert(now);
             *free_at = (*free_at).max(now) + takes;
             *free_at

@@ -1,8 +1,9 @@
 //! Pending disk reads: tells how long the reads of all shards have made no progress (G18).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// One read that takes this long counts as blocked even while others complete, as at a bad sector.
 /// A shorter wait may be only the queue of a busy disk.
@@ -51,7 +52,7 @@ impl PendingReads {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Log rate limiting for events that can occur in floods.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Minimum interval between log lines for one event, so that a connection flood does not become a
 /// log flood.
@@ -34,7 +35,7 @@ pub struct SharedLogRateLimiter(Mutex<LogRateLimiter>);
 impl SharedLogRateLimiter {
     /// Calls [`LogRateLimiter::record`] with the current time.
     pub fn record(&self) -> Option<u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).record(Instant::now())
+        self.0.lock().record(Instant::now())
     }
 }
 

@@ -4,8 +4,10 @@
 //! *Invariant:* a connection adds at most what it has acked, what it holds and a margin. Requeuing
 //! earns nothing, and a reconnect leaves the debt with the virtual host, so the growth is bounded.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// For results that are larger than their jobs.
 const MARGIN_BYTES: u64 = 256 * 1024;
@@ -191,7 +193,7 @@ impl Overshoot {
     }
 
     fn balance_in(&self, host: &FullHost) -> MutexGuard<'_, Balance> {
-        let mut balance = self.balance.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut balance = self.balance.lock();
         match &balance.round {
             Some(round) if Arc::ptr_eq(round, &host.round) => return balance,
             Some(round) if Arc::ptr_eq(&round.outage, &host.round.outage) => {
@@ -206,7 +208,7 @@ impl Overshoot {
 
 impl Drop for Overshoot {
     fn drop(&mut self) {
-        let balance = self.balance.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let balance = self.balance.get_mut();
         if let Some(round) = &balance.round {
             round.unpaid.fetch_add(balance.debt, Relaxed);
         }

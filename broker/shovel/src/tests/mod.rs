@@ -47,7 +47,7 @@ async fn a_runner_without_current_bindings_routes_only_once_it_has_found_its_mar
         source.until("exchange.declare").await;
         assert_eq!(target.published().await, "checked");
 
-        *rig.exchange.lock().unwrap() = Some(LocalExchange::default());
+        *rig.exchange.lock() = Some(LocalExchange::default());
         source.until("queue.bind").await;
     })
     .await;
@@ -71,11 +71,11 @@ async fn another_brokers_backlog_cannot_delay_the_check_of_the_marker() {
 #[tokio::test(start_paused = true)]
 async fn a_binding_that_is_added_while_a_runner_waits_for_its_turn_stays_upstream() {
     let rig = Rig::new(Progress::default());
-    *rig.exchange.lock().unwrap() = Some(LocalExchange::default());
+    *rig.exchange.lock() = Some(LocalExchange::default());
     rig.drive(federated_exchange(), async {
         let _target = rig.accept("confirm.select").await;
         let mut source = rig.accept("basic.qos").await;
-        rig.exchange.lock().unwrap().as_mut().unwrap().bindings.push(Default::default());
+        rig.exchange.lock().as_mut().unwrap().bindings.push(Default::default());
         source.until("exchange.bind").await;
     })
     .await;

@@ -79,7 +79,7 @@ async fn a_counted_message_is_not_acked_while_the_count_cannot_be_stored() {
     let rig = Rig::new(Progress::default());
     rig.drive(shovel(DeleteAfter::Messages(5)), async {
         let (mut source, mut target) = rig.forward(&["a"]).await;
-        *rig.store_error.lock().unwrap() = Some(StoreError::Unavailable("outage".to_owned()));
+        *rig.store_error.lock() = Some(StoreError::Unavailable("outage".to_owned()));
         target.ack(1).await;
         while !matches!(rig.monitor.status().state, State::Blocked(why) if why.contains("outage")) {
             source.until("queue.declare").await;

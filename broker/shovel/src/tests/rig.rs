@@ -19,9 +19,9 @@ pub struct Rig {
     pub stop: CancellationToken,
     dialled: mpsc::Sender<DuplexStream>,
     pub waiting: Mutex<mpsc::Receiver<DuplexStream>>,
-    stored: std::sync::Mutex<Progress>,
-    pub exchange: std::sync::Mutex<Option<LocalExchange>>,
-    pub store_error: std::sync::Mutex<Option<StoreError>>,
+    stored: parking_lot::Mutex<Progress>,
+    pub exchange: parking_lot::Mutex<Option<LocalExchange>>,
+    pub store_error: parking_lot::Mutex<Option<StoreError>>,
 }
 
 pub struct Server {
@@ -63,7 +63,7 @@ impl Host for Rig {
     }
 
     fn exchange(&self, _: &str) -> Option<LocalExchange> {
-        self.exchange.lock().unwrap().clone()
+        self.exchange.lock().clone()
     }
 
     fn queue(&self, _: &str) -> Option<QueueEnd> {
@@ -80,8 +80,8 @@ impl Host for Rig {
 
     fn store_progress(&self, progress: Progress) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
-            self.store_error.lock().unwrap().clone().map_or(Ok(()), Err)?;
-            *self.stored.lock().unwrap() = progress;
+            self.store_error.lock().clone().map_or(Ok(()), Err)?;
+            *self.stored.lock() = progress;
             Ok(())
         })
     }
@@ -103,7 +103,7 @@ impl Rig {
     }
 
     pub fn stored(&self) -> Progress {
-        *self.stored.lock().unwrap()
+        *self.stored.lock()
     }
 
     /// Runs `script` with the source and the target, once the target has been sent `bodies`.

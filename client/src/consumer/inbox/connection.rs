@@ -1,7 +1,7 @@
 //! The connection side of the inbox: handles deliveries, settle results and disconnects, and
 //! supplies settle frames to the writer.
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use bellwether_protocol::client::{ClientFrame, Deliver, DeliveredRun, Settle};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -9,6 +9,7 @@ use bellwether_protocol::frame::Frame;
 use bellwether_protocol::ids::{ConsumerHandle, Epoch};
 use bellwether_protocol::message::Message;
 use bytes::BytesMut;
+use parking_lot::MutexGuard;
 
 use super::release::request_expiry;
 use super::{Inbox, Run, State};

@@ -9,7 +9,7 @@ mod pull;
 mod release;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,8 @@ use bellwether_protocol::client::ConsumerTerms;
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, QueueId};
 use bellwether_protocol::message::Message;
+use parking_lot::Mutex;
+use parking_lot::MutexGuard;
 use tokio::sync::Notify;
 
 use super::delivery::RunMetadata;
@@ -27,7 +29,6 @@ use crate::cluster::Cluster;
 use crate::consumer::Responder;
 use crate::error::ConsumeError;
 use crate::link::{FrameSource, Lane, Link};
-use crate::lock::Locked;
 use crate::received::Received;
 use release::Releases;
 
@@ -42,7 +43,7 @@ pub(crate) struct Inbox {
     /// Used to reply to deliveries.
     rpc: Option<(Arc<dyn Responder>, Arc<Cluster>)>,
     pub(super) received: Received,
-    state: Locked<State>,
+    state: Mutex<State>,
     /// Wakes the driver.
     driver_wakeup: Notify,
     /// Notified when all settles are resolved or the attachment is lost.
@@ -164,7 +165,7 @@ impl Inbox {
             timeout,
             rpc,
             received,
-            state: Locked::new(State { unsettled_max, ..State::default() }),
+            state: Mutex::new(State { unsettled_max, ..State::default() }),
             expiry_suspected: Notify::new(),
             driver_wakeup: Notify::new(),
             settles_resolved: Notify::new(),

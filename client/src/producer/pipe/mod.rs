@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 use bellwether_protocol::client::Withheld;
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{BrokerId, ProducerHandle};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub(super) use application::Offer;
 
 use super::window::{Credit, Window};
 use crate::link::{FrameSource, Lane, Link, LinkId};
-use crate::lock::Locked;
 use crate::monitor::Event;
 
 /// The size of a publish frame without its messages, in bytes: numeric fields and two names of up
@@ -45,7 +45,7 @@ pub(crate) struct ProducerCore {
     mandatory: bool,
     /// How long after its `send` a message fails.
     deadline: Duration,
-    state: Locked<State>,
+    state: Mutex<State>,
     /// Notified when window capacity is freed or a message is resolved.
     progress: Notify,
     /// Wakes the driver.
@@ -219,7 +219,7 @@ impl ProducerCore {
             mandatory,
             deadline,
             earlier_deadline: Notify::new(),
-            state: Locked::new(state),
+            state: Mutex::new(state),
             progress: Notify::new(),
             news: Notify::new(),
         }
@@ -241,7 +241,7 @@ impl ProducerCore {
         self.state.lock().attachment.as_ref()?.blocked_reason()
     }
 
-    fn unlock_and_wake(&self, mut state: std::sync::MutexGuard<'_, State>, wake: Vec<Waker>) {
+    fn unlock_and_wake(&self, mut state: parking_lot::MutexGuard<'_, State>, wake: Vec<Waker>) {
         if state.window.is_empty() {
             state.set_host_full(false);
         }

@@ -1,10 +1,11 @@
 //! Polls each queue's leader for the HTML report.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_integration_tests::driver::{Driver, Reach};
 use bellwether_integration_tests::recorder::Recorder;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 /// The polling interval.
@@ -36,7 +37,7 @@ impl Leaders {
     }
 
     pub fn leaderships(&self) -> Vec<Leadership> {
-        self.leaderships.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.leaderships.lock().clone()
     }
 }
 
@@ -65,7 +66,7 @@ async fn look(
             let from = recorder.elapsed();
             let seen = tokio::time::timeout(ANSWER_WITHIN, driver.describe(name)).await;
             let leader = seen.ok().and_then(Result::ok).and_then(|seen| seen.leader);
-            let mut leaderships = leaderships.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut leaderships = leaderships.lock();
             if last[queue] != Some(leader) && leaderships.len() < LEADERSHIPS_MAX {
                 last[queue] = Some(leader);
                 leaderships.push(Leadership { from, queue, leader });

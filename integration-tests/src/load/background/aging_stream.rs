@@ -1,10 +1,10 @@
 //! The workload of a stream with an age limit: one producer, and a poll of the oldest offset.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Runner;
 use crate::checker::{AgeLimit, Outcome};
@@ -83,6 +83,6 @@ impl AgingStream {
     }
 
     fn limit(&self) -> MutexGuard<'_, AgeLimit> {
-        self.limit.lock().unwrap_or_else(PoisonError::into_inner)
+        self.limit.lock()
     }
 }

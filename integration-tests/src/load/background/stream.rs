@@ -1,11 +1,12 @@
 //! The stream workload: one producer, a reader that stays for each broker, one that replays what is
 //! retained, and two that share a cursor and sometimes crash.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bellwether_client::{Message, ReadError, Receipt, StreamMessage, StreamPosition};
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::mpsc;
@@ -211,6 +212,6 @@ impl Checked {
     }
 
     fn ledger(&self) -> MutexGuard<'_, StreamLedger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock()
     }
 }

@@ -1,11 +1,11 @@
 //! The workload of retained messages: one client replaces and deletes them, and another reads them
 //! all with one new subscription after another.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -113,7 +113,7 @@ impl Retained {
     }
 
     fn history(&self) -> MutexGuard<'_, RetainedTopics> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 }
 

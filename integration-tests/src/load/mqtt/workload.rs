@@ -1,7 +1,8 @@
 //! What the publishers and subscribers of one QoS level share.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::checker::Subscriptions;
 
@@ -34,7 +35,7 @@ impl Workload {
     }
 
     pub fn history(&self) -> MutexGuard<'_, Subscriptions> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     /// Waits for the subscribers. What they lack after [`DONE_WITHIN`] counts as lost.

@@ -7,11 +7,12 @@
 mod members;
 mod producers;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bellwether_client::{PartitionedStream, StreamOptions};
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -172,7 +173,7 @@ impl Group {
     }
 
     fn ledger(&self, partition: usize) -> MutexGuard<'_, StreamLedger> {
-        self.partitions[partition].0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.partitions[partition].0.lock()
     }
 }
 

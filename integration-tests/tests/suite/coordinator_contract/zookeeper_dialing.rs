@@ -1,7 +1,7 @@
 //! Reaching an ensemble: host names, TLS errors, SASL, old servers and odd connect strings.
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 
 use bellwether_coordinator::coordinator::{ConnectError, Connector, ReadError, SessionEvent};
 use bellwether_coordinator::zookeeper::{
@@ -11,6 +11,7 @@ use bellwether_integration_tests::certificates::Certificates;
 use bellwether_integration_tests::network::Link;
 use bellwether_integration_tests::zookeeper::Ensemble;
 use bellwether_net::Resolver;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -34,7 +35,7 @@ fn answering_once(addresses: Vec<SocketAddr>) -> (Resolver, mpsc::SyncSender<Vec
     let (answer, answers) = mpsc::sync_channel(16);
     answer.send(addresses).unwrap();
     let answers = Mutex::new(answers);
-    let lookup = move |_: &str| answers.lock().unwrap().recv().map_err(std::io::Error::other);
+    let lookup = move |_: &str| answers.lock().recv().map_err(std::io::Error::other);
     (Resolver::with_lookup(lookup), answer)
 }
 

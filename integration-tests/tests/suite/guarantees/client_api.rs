@@ -2,7 +2,7 @@
 //! futures and handles, both runtime flavours, slow handlers, shutdowns and a failover.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_client::{
@@ -10,6 +10,7 @@ use bellwether_client::{
 };
 use futures::FutureExt as _;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -171,7 +172,7 @@ fn is_finished(history: &History) -> bool {
 /// Deploys a consumer again and again, and ends each in one of the clean ways.
 async fn work(brokers: Vec<String>, index: u64, history: Shared) {
     let random = Mutex::new(StdRng::seed_from_u64(SEED - 1 - index));
-    let choose = |choices: u64| random.lock().unwrap().random_range(0..choices);
+    let choose = |choices: u64| random.lock().random_range(0..choices);
     while !is_finished(&history.borrow()) {
         let client = connect(&brokers).await;
         let mut consumer = client.consumer("jobs").start().await.unwrap();

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Mutex;
 
 use bellwether_client::{Client, ConnectionState, Event, StreamOptions, StreamPosition};
 use bellwether_integration_tests::binary;
 use bellwether_integration_tests::eventually::eventually;
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
@@ -47,7 +47,7 @@ async fn service_and_worker_lose_no_order_in_a_failover() {
     let address = listener.local_addr().unwrap();
     let stop = CancellationToken::new();
     let shipped = Mutex::new(BTreeSet::new());
-    let ship = |line| shipped.lock().unwrap().extend([line]);
+    let ship = |line| shipped.lock().extend([line]);
     let customers = async {
         for order in 0..ORDERS {
             if order == ORDERS / 2 {
@@ -57,7 +57,7 @@ async fn service_and_worker_lose_no_order_in_a_failover() {
             assert_eq!(status_of(address, "POST /orders", &order.to_string()).await, "202");
             let line = format!("\"{order}\" in trace {TRACE:?}");
             let is_shipped = async || {
-                anyhow::ensure!(shipped.lock().unwrap().contains(&line));
+                anyhow::ensure!(shipped.lock().contains(&line));
                 Ok(())
             };
             eventually(&line, TIMEOUT, is_shipped).await.unwrap();

@@ -418,7 +418,7 @@ fn responses() -> Vec<(&'static str, Response)> {
         ),
         (
             "Counted",
-            Response::Counted(vec![Number { of: QuotaKind::Queues, used: 12, most: 100_000 }]),
+            Response::Counted(vec![QuotaUsage { of: QuotaKind::Queues, used: 12, most: 100_000 }]),
         ),
         (
             "Scheduled",
@@ -506,7 +506,7 @@ fn responses() -> Vec<(&'static str, Response)> {
                 moves: vec![PlannedMove {
                     virtual_host: name("/"),
                     queue: name("orders"),
-                    what: Moved::Copy,
+                    what: MoveKind::Copy,
                     from: Some(BrokerId(1)),
                     to: BrokerId(4),
                 }],
@@ -518,7 +518,7 @@ fn responses() -> Vec<(&'static str, Response)> {
             Response::Stuck(Stuck {
                 takers: vec![BrokerId(1), BrokerId(2)],
                 queues: vec![StuckQueues {
-                    what: Moved::Copy,
+                    what: MoveKind::Copy,
                     missing: false,
                     copies: 3,
                     queues: AffectedQueues { count: 12, first: vec![(name("/"), name("orders"))] },
@@ -563,7 +563,7 @@ fn responses() -> Vec<(&'static str, Response)> {
         ("Recovered", Response::Recovered(Box::new(summary()))),
         (
             "Attention",
-            Response::Attention(Box::new(Attention {
+            Response::Attention(Box::new(HealthReport {
                 broker: BrokerId(1),
                 store_failed: false,
                 disk_full: true,
@@ -580,38 +580,38 @@ fn responses() -> Vec<(&'static str, Response)> {
                 tainted: AffectedQueues::default(),
                 below_min_isr: AffectedQueues::default(),
                 under_replicated: AffectedQueues::default(),
-                ..Attention::healthy(BrokerId(1))
+                ..HealthReport::healthy(BrokerId(1))
             })),
         ),
         (
             "AttentionDiskLow",
-            Response::Attention(Box::new(Attention {
+            Response::Attention(Box::new(HealthReport {
                 disk_low: true,
-                ..Attention::healthy(BrokerId(1))
+                ..HealthReport::healthy(BrokerId(1))
             })),
         ),
         (
             "AttentionDamage",
-            Response::Attention(Box::new(Attention {
+            Response::Attention(Box::new(HealthReport {
                 damage: 3,
-                ..Attention::healthy(BrokerId(1))
+                ..HealthReport::healthy(BrokerId(1))
             })),
         ),
         (
             "AttentionDiskStalled",
-            Response::Attention(Box::new(Attention {
+            Response::Attention(Box::new(HealthReport {
                 disk_stalled: true,
-                ..Attention::healthy(BrokerId(1))
+                ..HealthReport::healthy(BrokerId(1))
             })),
         ),
         (
             "AttentionCertificate",
-            Response::Attention(Box::new(Attention {
+            Response::Attention(Box::new(HealthReport {
                 journal_starved: true,
                 memory_above_limit: true,
                 certificate_refused: true,
                 certificate_ends: Some(1_700_000_000),
-                ..Attention::healthy(BrokerId(1))
+                ..HealthReport::healthy(BrokerId(1))
             })),
         ),
     ]

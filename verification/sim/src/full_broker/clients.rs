@@ -2,7 +2,7 @@
 //! connections, and deliveries are written only while the lease is valid.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_protocol::client::{
@@ -17,10 +17,11 @@ use bellwether_shard::shard::input::{
     AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, Lease, PublishOrigin, QueuePublish,
     ShardInput,
 };
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::ports::{Requests, locked};
+use super::ports::Requests;
 use super::process::FullBroker;
 use crate::client_protocol::{ClientId, Publish, Reply, Request, encode, ids_in, priority_of};
 use crate::ports::{Fact, Output};
@@ -75,7 +76,7 @@ impl Sink {
 
     /// Writes the deliveries whose lease is valid, and drops those whose lease has ended.
     fn write(&self, now: Instant) {
-        let mut waiting = locked(&self.waiting);
+        let mut waiting = self.waiting.lock();
         while let Some(next) = waiting.runs.pop_front() {
             let (epoch, run) = match next {
                 _ if waiting.closed => continue,
@@ -135,11 +136,11 @@ impl ConsumerSink for Sink {
 
     /// The notice keeps its place among the deliveries, as in a connection's outbox.
     fn revoked(&self, ranges: Vec<OffsetRange>) {
-        locked(&self.waiting).runs.extend(ranges.into_iter().map(Outgoing::Missed));
+        self.waiting.lock().runs.extend(ranges.into_iter().map(Outgoing::Missed));
     }
 
     fn deliver(&self, epoch: Epoch, lease: Lease, runs: Vec<DeliveredRun>) -> bool {
-        let mut waiting = locked(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let first = runs.first().map_or(Offset(0), |run| run.first);
         waiting.runs.extend(runs.into_iter().map(|run| Outgoing::Run(epoch, lease.clone(), run)));
         // Some deliveries find the socket slow, and some fill the outbox.
@@ -153,7 +154,7 @@ impl ConsumerSink for Sink {
 
     fn settled(&self, up_to: u64) {
         let done: Vec<u64> = {
-            let mut waiting = locked(&self.waiting);
+            let mut waiting = self.waiting.lock();
             let rest = waiting.settling.split_off(&(up_to + 1));
             std::mem::replace(&mut waiting.settling, rest).into_iter().collect()
         };
@@ -164,12 +165,12 @@ impl ConsumerSink for Sink {
     }
 
     fn settle_failed(&self, number: u64, error: ErrorBody) {
-        locked(&self.waiting).settling.remove(&number);
+        self.waiting.lock().settling.remove(&number);
         self.reply(Reply::SettleFailed { consumer: self.consumer, number, error });
     }
 
     fn closed(&self, _error: ErrorBody) {
-        locked(&self.waiting).closed = true;
+        self.waiting.lock().closed = true;
         self.reply(Reply::Closed { consumer: self.consumer });
     }
 }
@@ -218,7 +219,7 @@ impl FullBroker {
             }
             Request::Settle { consumer, number, epoch, settlement, ranges } => {
                 let Some(known) = self.consumers.get(&consumer) else { return };
-                locked(&known.sink.waiting).settling.insert(number);
+                known.sink.waiting.lock().settling.insert(number);
                 let consumer = ConsumerKey(consumer);
                 let queue = self.queue;
                 let settle = ConsumerSettle {
@@ -314,7 +315,7 @@ impl FullBroker {
         let theirs: Vec<u64> = theirs.map(|(key, _)| *key).collect();
         for key in theirs {
             if let Some(consumer) = self.consumers.remove(&key) {
-                locked(&consumer.sink.waiting).closed = true;
+                consumer.sink.waiting.lock().closed = true;
             }
             self.report_left(key);
             let consumer = ConsumerKey(key);
@@ -337,18 +338,18 @@ impl FullBroker {
         }
         for key in refused {
             if let Some(consumer) = self.consumers.remove(&key)
-                && !locked(&consumer.sink.waiting).closed
+                && !consumer.sink.waiting.lock().closed
             {
                 consumer.sink.reply(Reply::Closed { consumer: key });
             }
         }
-        self.consumers.retain(|_, consumer| !locked(&consumer.sink.waiting).closed);
+        self.consumers.retain(|_, consumer| !consumer.sink.waiting.lock().closed);
     }
 
     /// Unblocks slow sockets and reports full outboxes as drained.
     pub(super) fn sockets_drain(&mut self) {
         for consumer in self.consumers.values() {
-            locked(&consumer.sink.waiting).busy = false;
+            consumer.sink.waiting.lock().busy = false;
         }
         let drained = std::mem::take(&mut self.asked.lock().held_back);
         for key in drained {

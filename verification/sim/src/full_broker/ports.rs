@@ -2,8 +2,8 @@
 //! that the world executes on its schedule.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bellwether_coordinator::coordinator::Version;
@@ -18,6 +18,7 @@ use bellwether_shard::shard::ports::{
 };
 use bellwether_shard::shard::set_aside::SetAside;
 use bellwether_shard::shard::{BackgroundIo, ReadPurpose};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::ports::{Fact, Output, Side};
 
@@ -38,21 +39,21 @@ impl SimClockAndIds {
     }
 
     pub fn set_wall(&self, wall: Timeline) {
-        *locked(&self.wall) = wall;
+        *self.wall.lock() = wall;
     }
 
     pub fn set(&self, now: Instant) {
-        *locked(&self.now) = now;
+        *self.now.lock() = now;
     }
 }
 
 impl ClockAndIds for SimClockAndIds {
     fn now(&self) -> Instant {
-        *locked(&self.now)
+        *self.now.lock()
     }
 
     fn time_ms(&self) -> u64 {
-        locked(&self.wall).time_ms(self.now())
+        self.wall.lock().time_ms(self.now())
     }
 
     fn new_store(&self) -> StoreId {
@@ -100,7 +101,7 @@ pub(super) struct Inner {
 
 impl Requests {
     pub fn lock(&self) -> MutexGuard<'_, Inner> {
-        locked(&self.inner)
+        self.inner.lock()
     }
 
     pub fn emit(&self, output: Output) {
@@ -254,8 +255,4 @@ impl BackgroundIo for SimBackgroundIo {
     fn refresh_metadata(&self, _queues: Vec<QueueId>) {
         self.0.emit(Output::ReadState);
     }
-}
-
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,13 @@
 //! A device: a client with a persistent session and a topic of its own. It subscribes once, and
 //! moves to another broker when its connection ends.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use bellwether_integration_tests::amqp::Endpoint;
 use bellwether_integration_tests::mqtt::{Ack, Connection, Packet};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -54,7 +55,7 @@ impl Device {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub async fn subscribe(&self) -> Connection {

@@ -11,7 +11,7 @@ mod turns;
 mod watch;
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_identity::{
@@ -19,6 +19,7 @@ use bellwether_identity::{
 };
 use bellwether_protocol::names::UserName;
 use bellwether_shard::telemetry::metrics::Metrics;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;

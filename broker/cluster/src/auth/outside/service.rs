@@ -1,9 +1,10 @@
 //! Logins that a login service checks, under their own throttle.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bellwether_identity::ProviderKind;
 use bellwether_protocol::names::UserName;
+use parking_lot::MutexGuard;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -52,6 +53,6 @@ impl Login {
     }
 
     fn names(&self) -> MutexGuard<'_, NameThrottle> {
-        self.outside.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outside.names.lock()
     }
 }

@@ -4,7 +4,6 @@ mod passwordless;
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::SystemTime;
 
@@ -14,6 +13,7 @@ use bellwether_identity::{Grants, Identity, LOGIN_WAIT_MAX, Provider, ProviderKi
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use bellwether_protocol::secret::{HashAlgorithm, PasswordHash};
 use futures::FutureExt;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::*;
@@ -52,7 +52,7 @@ impl Provider for Directory {
 
     async fn authenticate(&self, user: &str, _: &str) -> Result<Identity, LoginError> {
         self.calls.fetch_add(1, Ordering::Relaxed);
-        let answer = *self.answer.lock().unwrap();
+        let answer = *self.answer.lock();
         let provider = self.kind();
         match answer {
             Answer::Scope(scope) => Ok(identity(provider, user, user, scope)),
@@ -201,16 +201,16 @@ async fn an_open_login_outlasts_an_outage_and_follows_the_directory() {
     let user = login.authenticate(&users, HERE, "ann", "secret").await.unwrap();
     let mut proof = login.proof(&user, "secret");
     for answer in [Answer::Scope("read:*/*"), Answer::Down] {
-        *directory.answer.lock().unwrap() = answer;
+        *directory.answer.lock() = answer;
         sleep(2 * MINUTE).await;
         assert!(!proof.has_changed());
     }
-    *directory.answer.lock().unwrap() = Answer::Scope("tag:monitoring");
+    *directory.answer.lock() = Answer::Scope("tag:monitoring");
     proof.changed().await;
     assert!(login.revalidate(&users, (&user, &mut proof), HERE).await.unwrap().sees_everything());
     assert!(!proof.has_changed());
     login.revalidate(&stored("ann"), (&user, &mut proof), HERE).await.unwrap_err();
-    *directory.answer.lock().unwrap() = Answer::Wrong;
+    *directory.answer.lock() = Answer::Wrong;
     proof.changed().await;
     let ended = login.revalidate(&users, (&user, &mut proof), HERE).await;
     assert_eq!(ended.unwrap_err(), watch::WITHDRAWN);
@@ -223,7 +223,7 @@ async fn the_directory_is_not_asked_for_a_closed_connection_or_a_refused_passwor
     let user = login.authenticate(&users, HERE, "ann", "secret").await.unwrap();
     drop(login.proof(&user, "secret"));
     sleep(3 * MINUTE).await;
-    *directory.answer.lock().unwrap() = Answer::Wrong;
+    *directory.answer.lock() = Answer::Wrong;
     for _ in 0..3 {
         login.outside.recheck(&user).await.unwrap_err();
     }

@@ -4,8 +4,9 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::auth::throttle::CONCURRENT_ATTEMPTS_MAX;
@@ -21,7 +22,7 @@ impl AddressTurns {
     }
 
     fn of(&self, address: Option<IpAddr>) -> Arc<Semaphore> {
-        let mut by_address = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_address = self.0.lock();
         // This bounds the map by the number of logins in progress.
         by_address.retain(|_, turns| Arc::strong_count(turns) > 1);
         let new = || Arc::new(Semaphore::new(CONCURRENT_ATTEMPTS_MAX as usize));

@@ -6,11 +6,12 @@ mod waiting;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bellwether_shard::telemetry::metrics::Metrics;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant};
 
@@ -161,7 +162,7 @@ impl Admission {
     }
 
     fn present(&self) -> MutexGuard<'_, AdmissionState> {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner)
+        self.present.lock()
     }
 
     /// Admits a connection from `from`. The connection is counted until the permit is dropped.

@@ -77,7 +77,7 @@ struct Origin(Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
 
 impl PublishOrigin for Origin {
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
-        self.0.lock().unwrap().extend(outcomes);
+        self.0.lock().extend(outcomes);
     }
 }
 
@@ -130,11 +130,11 @@ async fn outcome_of_a_forwarded_publish_reaches_its_origin() {
         (arrived[0].token, Ok(())),
         (arrived[1].token, Err(ErrorBody::not_done(ErrorCode::NotLeader, "not here"))),
     ]);
-    eventually("two outcomes arrive", || origin.0.lock().unwrap().len() == 2).await;
+    eventually("two outcomes arrive", || origin.0.lock().len() == 2).await;
 
     drop(leader);
-    eventually("the third outcome arrives", || origin.0.lock().unwrap().len() == 3).await;
-    let outcomes = origin.0.lock().unwrap();
+    eventually("the third outcome arrives", || origin.0.lock().len() == 3).await;
+    let outcomes = origin.0.lock();
     assert_eq!(outcomes[0], (1, Ok(())));
     assert_eq!(outcomes[1].1.as_ref().unwrap_err().code, ErrorCode::NotLeader);
     let lost = outcomes[2].1.as_ref().unwrap_err();

@@ -9,7 +9,6 @@ mod tls_rollout;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::Mutex;
 use std::time::Instant;
 
 use async_trait::async_trait;
@@ -23,6 +22,7 @@ use bellwether_protocol::peer::{AppendRun, PeerHello, Purpose, Subscription};
 use bellwether_shard::shard::input::{Lease, LeaseGrants, PublishOrigin};
 use bellwether_shard::shard::ports::{SnapshotBatches, SnapshotHead, SnapshotPart};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use uuid::Uuid;

@@ -5,13 +5,14 @@
 mod socket;
 mod table;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bellwether_protocol::client::{ConsumerHistory, RelayAttach, RelayRequest, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{BrokerIncarnation, ConsumerHandle, RequestId};
 use bellwether_protocol::stream::ReadTerms;
 use bellwether_shard::shard::input::Closing;
+use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 pub(super) use table::{REDIAL_DELAY, RelayConnections};
 use tokio::sync::{Notify, oneshot};
@@ -203,7 +204,7 @@ impl RelayConnection {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -10,6 +10,7 @@ use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
+use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -115,6 +116,6 @@ impl RelayConnections {
     }
 
     fn open(&self) -> MutexGuard<'_, HashMap<Key, Arc<RelayConnection>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }

@@ -2,9 +2,10 @@
 //! resend them, so an ack that overtook one could remove the only copy of a job (guarantee G28).
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bellwether_shard::telemetry::memory::SPARE_ENTRIES_MAX;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{InboxBudget, Shared};
 
@@ -82,7 +83,7 @@ impl AckOrder {
     }
 
     fn lock(&self) -> MutexGuard<'_, Stages> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

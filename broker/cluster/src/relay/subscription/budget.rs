@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bellwether_protocol::deduplication::may_have_marks;
@@ -12,6 +12,7 @@ use bellwether_protocol::ids::{OffsetRange, QueueId};
 use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_shard::telemetry::overshoot::Overshoot;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Shared;
 use super::ack_order::AckOrder;
@@ -113,7 +114,7 @@ impl InboxBudget {
     }
 
     pub(super) fn received(&self) -> MutexGuard<'_, Received> {
-        self.received.lock().unwrap_or_else(PoisonError::into_inner)
+        self.received.lock()
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
@@ -160,7 +161,7 @@ impl InboxBudget {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

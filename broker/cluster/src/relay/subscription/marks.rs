@@ -1,12 +1,13 @@
 //! The deduplication marks that one client connection has received, with their memory (G26).
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bellwether_protocol::deduplication::ReceivedMarks;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bellwether_shard::telemetry::metrics::Metrics;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Shared;
 
@@ -72,6 +73,6 @@ impl ConnectionMarks {
     }
 
     fn lock(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        self.record.lock()
     }
 }

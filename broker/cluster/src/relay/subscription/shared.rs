@@ -2,7 +2,7 @@
 //! lock, and the notifications that follow a change.
 
 use std::ops::{Range, RangeInclusive};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bellwether_protocol::client::{ConsumerHistory, RequeueCause, Settlement};
 use bellwether_protocol::deduplication::may_have_marks;
@@ -14,6 +14,7 @@ use bellwether_shard::shard::input::Closing;
 use bellwether_shard::telemetry::held_bytes::HeldBytes;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -371,7 +372,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, Locked> {
-        self.locked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.locked.lock()
     }
 }
 

@@ -7,7 +7,7 @@ use super::*;
 
 impl Fixture {
     fn set_read_follower(&self, broker: Option<u32>) {
-        *self.cluster.read_follower.lock().unwrap() = broker.map(incarnation_of);
+        *self.cluster.read_follower.lock() = broker.map(incarnation_of);
         self.cluster.versions.send_modify(|version| *version += 1);
     }
 

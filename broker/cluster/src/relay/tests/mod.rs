@@ -7,7 +7,6 @@ mod skipped_brokers;
 mod subscriptions;
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use bellwether_protocol::ids::{BrokerId, ClusterId, ConsumerHandle, Epoch, Queue
 use bellwether_protocol::{FrameCodec, Limits};
 use bellwether_shard::publish::{LeaderTerm, Leadership};
 use futures::{SinkExt, StreamExt};
+use parking_lot::Mutex;
 use tokio::io::DuplexStream;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
@@ -47,11 +47,11 @@ struct FakeCluster {
 
 impl ClusterView for FakeCluster {
     fn leadership(&self, _queue: QueueId) -> Leadership {
-        *self.leadership.lock().unwrap()
+        *self.leadership.lock()
     }
 
     fn read_follower(&self, _stream: QueueId) -> Option<BrokerIncarnation> {
-        *self.read_follower.lock().unwrap()
+        *self.read_follower.lock()
     }
 
     fn stopped_error(&self, _queue: QueueId) -> ErrorBody {
@@ -91,12 +91,12 @@ impl ClusterView for FakeCluster {
 #[async_trait]
 impl RelayDialer for FakeCluster {
     fn may_be_running(&self, broker: BrokerIncarnation) -> bool {
-        *self.behind_firewall.lock().unwrap() == Some(broker)
+        *self.behind_firewall.lock() == Some(broker)
     }
 
     async fn dial(&self, to: BrokerIncarnation) -> io::Result<Box<dyn Duplex>> {
         self.dials.fetch_add(1, Ordering::Relaxed);
-        if let Some(kind) = self.dial_errors.lock().unwrap().get(&to) {
+        if let Some(kind) = self.dial_errors.lock().get(&to) {
             return Err((*kind).into());
         }
         let (near, far) = tokio::io::duplex(64 * 1024);
@@ -138,7 +138,7 @@ impl Fixture {
     }
 
     fn set_leadership(&self, leadership: Leadership) {
-        *self.cluster.leadership.lock().unwrap() = leadership;
+        *self.cluster.leadership.lock() = leadership;
         self.cluster.versions.send_modify(|version| *version += 1);
     }
 
@@ -148,7 +148,7 @@ impl Fixture {
     }
 
     fn fail_dials(&self, broker: u32, kind: io::ErrorKind) {
-        self.cluster.dial_errors.lock().unwrap().insert(incarnation_of(broker), kind);
+        self.cluster.dial_errors.lock().insert(incarnation_of(broker), kind);
     }
 
     fn dials(&self) -> u32 {

@@ -9,7 +9,7 @@ fn with_firewall() -> Fixture {
     let fixture = Fixture::new();
     fixture.fail_dials(2, io::ErrorKind::ConnectionRefused);
     fixture.fail_dials(3, io::ErrorKind::ConnectionRefused);
-    *fixture.cluster.behind_firewall.lock().unwrap() = Some(incarnation_of(3));
+    *fixture.cluster.behind_firewall.lock() = Some(incarnation_of(3));
     fixture
 }
 

@@ -1,12 +1,11 @@
 //! This broker's own counts. A tenant has an entry only while it has a connection here.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bellwether_protocol::client::stats::ClientCount;
 use bellwether_protocol::names::{UserName, VirtualHost};
-
-use crate::stats::lock;
+use parking_lot::Mutex;
 
 /// Whom a limit restricts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -40,7 +39,7 @@ impl Table {
         self: &Arc<Self>,
         tenants: Vec<Tenant>,
     ) -> (CountedConnection, Vec<ClientCount>) {
-        let mut entries = lock(&self.0);
+        let mut entries = self.0.lock();
         let mut before = Vec::new();
         for tenant in &tenants {
             let entry = entries.entry(tenant.clone()).or_default();
@@ -52,12 +51,12 @@ impl Table {
     }
 
     pub fn count(&self, tenant: &Tenant) -> ClientCount {
-        lock(&self.0).get(tenant).map(|entry| entry.own).unwrap_or_default()
+        self.0.lock().get(tenant).map(|entry| entry.own).unwrap_or_default()
     }
 
     /// The connected users that are `wanted`.
     pub fn users(&self, wanted: impl Fn(&UserName) -> bool) -> Vec<UserName> {
-        let entries = lock(&self.0);
+        let entries = self.0.lock();
         let users = entries.keys().filter_map(|tenant| match tenant {
             Tenant::User(name) => wanted(name).then(|| name.clone()),
             Tenant::VirtualHost(_) => None,
@@ -66,7 +65,7 @@ impl Table {
     }
 
     pub fn set_channels_elsewhere(&self, user: &UserName, channels: u64) {
-        if let Some(entry) = lock(&self.0).get_mut(&Tenant::User(user.clone())) {
+        if let Some(entry) = self.0.lock().get_mut(&Tenant::User(user.clone())) {
             entry.channels_elsewhere = channels;
         }
     }
@@ -77,7 +76,7 @@ impl CountedConnection {
     #[must_use]
     pub fn try_add_channel(&mut self, max: u64) -> bool {
         let table = Arc::clone(&self.table);
-        let mut entries = lock(&table.0);
+        let mut entries = table.0.lock();
         let user = self.tenants.iter().find(|tenant| matches!(tenant, Tenant::User(_)));
         let entry = user.and_then(|user| entries.get(user));
         if entry.is_some_and(|entry| entry.own.channels + entry.channels_elsewhere >= max) {
@@ -109,7 +108,7 @@ impl CountedConnection {
 
     fn set_share(&mut self, share: ClientCount) {
         let table = Arc::clone(&self.table);
-        self.set_share_in(&mut lock(&table.0), share);
+        self.set_share_in(&mut table.0.lock(), share);
     }
 
     fn set_share_in(&mut self, entries: &mut HashMap<Tenant, Entry>, share: ClientCount) {

@@ -2,13 +2,14 @@
 //! for the manifest's writes.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use tracing::error;
 
 use super::{Changes, ManifestFiles};
-use crate::shared::{Shared, Work, locked};
+use crate::shared::{Shared, Work};
 
 /// How long changes gather. With the write, the manifest lags by about a second at most.
 const DELAY: Duration = Duration::from_millis(900);
@@ -31,7 +32,7 @@ struct State {
 impl PendingChanges {
     /// Adds changes, which are written together. They are due at once if they are urgent.
     pub fn add(&self, now: Instant, is_urgent: bool, add: impl FnOnce(&mut Changes)) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         add(&mut state.changes);
         let due = if is_urgent { now } else { now + DELAY };
         if !state.changes.is_empty() && state.due.is_none_or(|earlier| due < earlier) {
@@ -42,18 +43,18 @@ impl PendingChanges {
 
     /// Makes the thread write what is pending, and end.
     pub fn close(&self) {
-        locked(&self.state).is_closed = true;
+        self.state.lock().is_closed = true;
         self.wake.notify_one();
     }
 
     /// Makes the thread end without another write.
     pub fn abort(&self) {
-        *locked(&self.state) = State { is_closed: true, ..State::default() };
+        *self.state.lock() = State { is_closed: true, ..State::default() };
         self.wake.notify_one();
     }
 
     fn take_if_due(&self, now: Instant) -> Option<Changes> {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let is_closed = state.is_closed;
         state.due.take_if(|due| *due <= now || is_closed)?;
         Some(std::mem::take(&mut state.changes))
@@ -61,16 +62,16 @@ impl PendingChanges {
 
     /// Waits until changes are due. Returns `false` if no more will be.
     fn wait(&self) -> bool {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         while !state.is_closed {
             let left = state.due.map(|due| due.saturating_duration_since(Instant::now()));
-            state = match left {
+            match left {
                 Some(Duration::ZERO) => break,
                 Some(left) => {
-                    self.wake.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0
+                    self.wake.wait_for(&mut state, left);
                 }
-                None => self.wake.wait(state).unwrap_or_else(PoisonError::into_inner),
-            };
+                None => self.wake.wait(&mut state),
+            }
         }
         state.due.is_some()
     }

@@ -3,12 +3,12 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::{Condvar, Mutex, RwLock};
 use rustix::io::Errno;
 
 use crate::disk::{Disk, DiskFile, is_starved};
-use crate::shared::locked;
 
 /// The most sealed segments and index files that are open at once. Further reads wait.
 pub const OPEN_FILES_MAX: usize = 16;
@@ -37,13 +37,13 @@ impl FilePool {
         action: impl FnOnce(&Arc<dyn DiskFile>) -> io::Result<T>,
     ) -> io::Result<T> {
         let result = action(&self.borrow(name, stays_open)?);
-        locked(&self.open).retain(|one| one.0.is_some() || !is_idle(one));
+        self.open.lock().retain(|one| one.0.is_some() || !is_idle(one));
         self.returned.notify_all();
         result
     }
 
     fn borrow(&self, name: &str, stays_open: bool) -> io::Result<Arc<dyn DiskFile>> {
-        let mut open = locked(&self.open);
+        let mut open = self.open.lock();
         let file = loop {
             let known = open.iter().position(|(known, _)| known.as_deref() == Some(name));
             if let Some((_, file)) = known.and_then(|at| open.remove(at)) {
@@ -58,7 +58,7 @@ impl FilePool {
             }
             match open.iter().position(is_idle) {
                 Some(at) => drop(open.remove(at)),
-                None => open = self.returned.wait(open).unwrap_or_else(PoisonError::into_inner),
+                None => self.returned.wait(&mut open),
             }
         };
         open.push_back((stays_open.then(|| name.to_owned()), Arc::clone(&file)));
@@ -68,14 +68,14 @@ impl FilePool {
     /// Opens a file and takes it out of the pool.
     fn take(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.borrow(name, true)?;
-        locked(&self.open).retain(|(known, _)| known.as_deref() != Some(name));
+        self.open.lock().retain(|(known, _)| known.as_deref() != Some(name));
         self.returned.notify_all();
         Ok(file)
     }
 
     /// Adds an open file if the pool has space, and closes it otherwise.
     fn offer(&self, name: &str, file: Arc<dyn DiskFile>) {
-        let mut open = locked(&self.open);
+        let mut open = self.open.lock();
         if open.len() < OPEN_FILES_MAX {
             open.push_front((Some(name.to_owned()), file));
         }
@@ -119,18 +119,18 @@ impl SegmentFile {
 
     /// Keeps the file open until [`SegmentFile::unpin`].
     pub fn pin(&self) -> io::Result<()> {
-        let mut handle = self.handle.write().unwrap_or_else(PoisonError::into_inner);
+        let mut handle = self.handle.write();
         self.pin_locked(&mut handle)
     }
 
     /// Pins the file before it loses its name. If that fails, pending reads are told to retry.
     pub fn detach(&self) -> io::Result<()> {
-        let mut handle = self.handle.write().unwrap_or_else(PoisonError::into_inner);
+        let mut handle = self.handle.write();
         self.pin_locked(&mut handle).inspect_err(|_| *handle = Handle::Lost)
     }
 
     pub fn unpin(&self) {
-        let mut handle = self.handle.write().unwrap_or_else(PoisonError::into_inner);
+        let mut handle = self.handle.write();
         if let Handle::Pinned(file) = std::mem::replace(&mut *handle, Handle::Pooled) {
             self.pool.offer(&self.name, file);
         }
@@ -144,7 +144,7 @@ impl SegmentFile {
     }
 
     fn with<T>(&self, action: impl FnOnce(&Arc<dyn DiskFile>) -> io::Result<T>) -> io::Result<T> {
-        match &*self.handle.read().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.handle.read() {
             Handle::Pooled => self.pool.with(&self.name, true, action),
             Handle::Pinned(file) => action(file),
             Handle::Lost => Err(Errno::MFILE.into()),

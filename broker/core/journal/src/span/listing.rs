@@ -7,10 +7,11 @@
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bellwether_log::RecordKind;
 use bellwether_protocol::ids::QueueId;
+use parking_lot::Mutex;
 use tracing::debug;
 
 use super::{Span, fingerprint};
@@ -21,7 +22,6 @@ use crate::read::{ReadError, read_error};
 use crate::recovery::index_file;
 use crate::recovery::scan::{self, ScanHints, ScannedEntry};
 use crate::segment::Segment;
-use crate::shared::locked;
 
 /// The limits of the cache, which spares a reader one listing per read: 4 MiB.
 const CACHED_BATCHES_MAX: usize = 128 * 1024;
@@ -40,13 +40,13 @@ pub struct ListingCache {
 impl ListingCache {
     /// Frees the result of the last scan, unless another scan is running.
     pub fn forget_scan(&self) {
-        if let Ok(mut scanned) = self.scanned.try_lock() {
+        if let Some(mut scanned) = self.scanned.try_lock() {
             *scanned = None;
         }
     }
 
     fn get(&self, span: &Span) -> Option<Arc<[IndexEntry]>> {
-        let mut spans = locked(&self.spans);
+        let mut spans = self.spans.lock();
         let at = spans.iter().rposition(|(known, _)| known == span)?;
         let (span, batches) = spans.remove(at)?;
         spans.push_back((span, Arc::clone(&batches)));
@@ -54,7 +54,7 @@ impl ListingCache {
     }
 
     fn put(&self, span: Span, batches: Arc<[IndexEntry]>) {
-        let mut spans = locked(&self.spans);
+        let mut spans = self.spans.lock();
         spans.push_back((span, batches));
         let mut total: usize = spans.iter().map(|(_, batches)| batches.len()).sum();
         while total > CACHED_BATCHES_MAX || spans.len() > CACHED_SPANS_MAX {
@@ -150,7 +150,7 @@ impl Span {
 
 /// The verified entry list of a sealed segment, ascending by position.
 pub fn all_entries(segment: &Segment) -> io::Result<Arc<[ScannedEntry]>> {
-    let mut scanned = locked(&segment.listings().scanned);
+    let mut scanned = segment.listings().scanned.lock();
     if let Some((_, entries)) = scanned.as_ref().filter(|(seq, _)| *seq == segment.seq) {
         return Ok(Arc::clone(entries));
     }

@@ -2,8 +2,8 @@
 //! inbox through which other tasks wake the connection.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bellwether_amqp::{Exception, Field, Method, Table};
@@ -17,6 +17,7 @@ use bellwether_shard::telemetry::overshoot::Overshoot;
 use bytes::BytesMut;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::channel::{Completion, Routes};
@@ -170,7 +171,7 @@ pub(super) struct Events {
 
 impl Inbox {
     pub(super) fn events(&self) -> MutexGuard<'_, Events> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
+        self.events.lock()
     }
 }
 

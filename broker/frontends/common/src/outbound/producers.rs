@@ -2,13 +2,14 @@
 //! the peak of publishing connections, not by the connection rate.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bellwether_protocol::ids::Seq;
 use bellwether_protocol::names::ProducerName;
 use bellwether_queue::OwnProducer;
 use bellwether_shard::retry_floors::{Generation, RetryFloors};
+use parking_lot::{Mutex, MutexGuard};
 
 /// An abandoned producer is reused after this many others, so that the names never run out.
 const ABANDONED_MAX: usize = 16_384;
@@ -72,6 +73,6 @@ impl ProducerPool {
     }
 
     fn unused(&self, of_dead_letters: bool) -> MutexGuard<'_, Unused> {
-        self.unused[usize::from(of_dead_letters)].lock().unwrap_or_else(PoisonError::into_inner)
+        self.unused[usize::from(of_dead_letters)].lock()
     }
 }

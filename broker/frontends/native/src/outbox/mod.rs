@@ -5,8 +5,8 @@
 mod deliveries;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bellwether_cluster::stats::RateMeter;
 use bellwether_protocol::client::{BrokerFrame, DeliveredRun, Response};
@@ -15,6 +15,7 @@ use bellwether_protocol::ids::{ConsumerHandle, Epoch, RequestId};
 use bellwether_shard::shard::input::Lease;
 use bellwether_shard::telemetry::memory::Pool;
 use bellwether_shard::telemetry::metrics::{Counter, Gauge, Metrics};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::consumer::ClientConsumer;
@@ -144,11 +145,11 @@ impl Outbox {
     }
 
     pub fn delivery_meter(&self) -> MutexGuard<'_, RateMeter> {
-        self.delivered.lock().unwrap_or_else(PoisonError::into_inner)
+        self.delivered.lock()
     }
 
     pub fn sent_bytes_meter(&self) -> MutexGuard<'_, RateMeter> {
-        self.sent_bytes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sent_bytes.lock()
     }
 
     /// The memory pool for the non-delivery frames in all outboxes.
@@ -203,13 +204,13 @@ impl Outbox {
     }
 
     fn waiting(&self) -> MutexGuard<'_, OutboxState> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// The writer holds this from its check for closed consumers until it has recorded what the
     /// socket accepted. That never waits for the client.
     pub fn lock_writing(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writing.lock()
     }
 
     pub fn push(&self, frame: BrokerFrame) {

@@ -2,14 +2,13 @@
 //! `Stale`, and starts again.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
+use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::lock;
 
 /// Each may be as large as a virtual host's state. Another one replaces the least recently used.
 const HELD_MAX: usize = 2;
@@ -32,7 +31,7 @@ impl<T: Send + 'static> Transfers<T> {
     }
 
     pub fn take(&self, host: &VirtualHost, id: u64) -> Option<T> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         let at = all.iter().position(|held| held.id == id && held.host == *host)?;
         all.remove(at).map(|held| held.transfer)
     }
@@ -41,9 +40,9 @@ impl<T: Send + 'static> Transfers<T> {
         let shared = Arc::clone(&self.0);
         let expiry = tokio::spawn(async move {
             tokio::time::sleep(IDLE_TIMEOUT).await;
-            lock(&shared).retain(|held| held.id != id);
+            shared.lock().retain(|held| held.id != id);
         });
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.push_front(Held {
             host: host.clone(),
             id,

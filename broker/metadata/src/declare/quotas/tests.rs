@@ -53,7 +53,7 @@ async fn queue_quota_refuses_new_queues_until_there_is_capacity_but_allows_redec
     world.set_quotas(|numbers| numbers.queues_max = 3);
     declares(&world, "c").await.unwrap();
     let queues = world.catalog.quota_usage().into_iter().find(|one| one.of == QuotaKind::Queues);
-    assert_eq!(queues, Some(Number { of: QuotaKind::Queues, used: 3, most: 3 }));
+    assert_eq!(queues, Some(QuotaUsage { of: QuotaKind::Queues, used: 3, most: 3 }));
 }
 
 /// A broker must not mistake a stale cache for free capacity.
@@ -124,10 +124,10 @@ async fn declarations_far_below_the_quota_do_not_wait_for_each_other() {
             .load(Ordering::Acquire),
         0
     );
-    let number = |used| Number { of: QuotaKind::Queues, used, most: 10_000 };
+    let number = |used| QuotaUsage { of: QuotaKind::Queues, used, most: 10_000 };
     assert!(is_far_from_limit(&number(8_900), 99) && !is_far_from_limit(&number(8_900), 100));
     assert!(
-        !is_far_from_limit(&Number { most: 1_000, ..number(0) }, 0),
+        !is_far_from_limit(&QuotaUsage { most: 1_000, ..number(0) }, 0),
         "a small limit is always counted"
     );
 }

@@ -10,7 +10,7 @@
 mod backlog;
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Coordinator, Document, Path, Write};
@@ -20,6 +20,7 @@ use bellwether_coordinator::tombstone::{TombstoneUpdate, acknowledge, matches_st
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::shard::input::ShardInput;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -56,23 +57,19 @@ pub(super) struct TombstoneAcks {
 impl TombstoneAcks {
     /// Records that the shards were notified of these deletions.
     pub fn told(&self, deleted: &HashSet<QueueId>) {
-        locked(&self.told).extend(deleted.iter().copied(), Instant::now());
+        self.told.lock().extend(deleted.iter().copied(), Instant::now());
         self.wake.notify_one();
     }
 
     /// Marks a delete by this broker as started or as decided.
     pub fn set_deleting(&self, queue: QueueId, under_way: bool) {
         if under_way {
-            locked(&self.deleting).insert(queue);
+            self.deleting.lock().insert(queue);
         } else {
-            locked(&self.deleting).remove(&queue);
+            self.deleting.lock().remove(&queue);
             self.wake.notify_one();
         }
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Acknowledges tombstones for as long as the broker runs.
@@ -113,12 +110,12 @@ async fn round(catalog: &Catalog, acks: &TombstoneAcks) -> Round {
     let delay = turn_delay(catalog);
     let batch = due_acks(catalog, acks, delay);
     if batch.is_empty() {
-        return locked(&acks.told).oldest().map_or(Round::Idle, |at| Round::NotDue(at + delay));
+        return acks.told.lock().oldest().map_or(Round::Idle, |at| Round::NotDue(at + delay));
     }
     let settled: HashSet<QueueId> =
         acknowledge_all(catalog, acks, &batch).await.into_iter().collect();
     let left = batch.into_iter().filter(|queue| !settled.contains(queue));
-    locked(&acks.told).extend(left, Instant::now());
+    acks.told.lock().extend(left, Instant::now());
     if settled.is_empty() {
         return Round::Blocked;
     }
@@ -135,7 +132,7 @@ fn turn_delay(catalog: &Catalog) -> Duration {
 /// Takes a batch of tombstones that list this store and have waited for `delay`.
 fn due_acks(catalog: &Catalog, acks: &TombstoneAcks, delay: Duration) -> Vec<QueueId> {
     let (me, store, now) = (catalog.config().me, catalog.config().store, Instant::now());
-    let mut told = locked(&acks.told);
+    let mut told = acks.told.lock();
     let tree = catalog.tree();
     let lists_this_store = |queue: &QueueId| match tree.tombstones.get(queue) {
         Some(Some(stores)) => stores.iter().any(|listed| matches_store(*listed, me, store)),
@@ -154,7 +151,7 @@ async fn acknowledge_all(
 ) -> Vec<QueueId> {
     let Some(session) = catalog.connected() else { return Vec::new() };
     let decided: Vec<QueueId> = {
-        let deleting = locked(&acks.deleting);
+        let deleting = acks.deleting.lock();
         batch.iter().copied().filter(|queue| !deleting.contains(queue)).collect()
     };
     let gone = durably_gone(catalog, decided).await;

@@ -565,7 +565,7 @@ async fn hundreds_of_tombstones_are_acknowledged_in_batches_by_all_brokers_concu
         .await
         .expect("all tombstones are removed in time");
     assert!(
-        locked(&one.declarations.state.tombstones.told).oldest().is_none(),
+        one.declarations.state.tombstones.told.lock().oldest().is_none(),
         "no state of the deleted queues may remain"
     );
 }

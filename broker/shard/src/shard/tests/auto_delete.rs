@@ -17,7 +17,7 @@ impl World {
 
     /// The number of auto-deletes requested since the last call.
     fn auto_deletes_requested(&self) -> usize {
-        std::mem::take(&mut *self.keeper.unused.lock().unwrap()).len()
+        std::mem::take(&mut *self.keeper.unused.lock()).len()
     }
 
     pub(super) fn detaches(&mut self) {

@@ -143,7 +143,7 @@ async fn replica_with_a_full_disk_leaves_the_election_to_others() {
     let mut world = World::new();
     world.shard.disk_exhausted = true;
     world.reads(state(None, &[1, 2]), 0);
-    let sent = world.sent.0.lock().unwrap();
+    let sent = world.sent.0.lock();
     assert!(sent.is_empty(), "the replica should not ask for log positions: {sent:?}");
 }
 
@@ -154,7 +154,7 @@ struct Unread(Mutex<Vec<DeliveredRun>>);
 impl ConsumerSink for Unread {
     fn attached(&self, _attached: ConsumerAttached) {}
     fn deliver(&self, _epoch: Epoch, _lease: Lease, runs: Vec<DeliveredRun>) -> bool {
-        self.0.lock().unwrap().extend(runs);
+        self.0.lock().extend(runs);
         false
     }
     fn settled(&self, up_to: u64) {
@@ -197,7 +197,7 @@ async fn new_consumer_gets_a_large_batch_in_slices_while_outboxes_are_full() {
     world.shard.end_turn();
     assert!(answered.try_recv().unwrap().is_ok());
     let count = |run: &DeliveredRun| u64::from(run.messages.count());
-    let given = || sink.0.lock().unwrap().iter().map(count).sum::<u64>();
+    let given = || sink.0.lock().iter().map(count).sum::<u64>();
     world.until(|_| given() > 0).await;
     assert!(given() <= 17, "first delivery too large: {} of 50 messages", given());
     // Each drain releases the next messages. Once memory is free, the rest arrives in one run.
@@ -210,7 +210,7 @@ async fn new_consumer_gets_a_large_batch_in_slices_while_outboxes_are_full() {
         world.shard.end_turn();
         world.in_time(|_| given() > before).await;
     }
-    let runs = sink.0.lock().unwrap();
+    let runs = sink.0.lock();
     let follows = |pair: &[DeliveredRun]| pair[0].first.plus(count(&pair[0])) == pair[1].first;
     assert!(runs.windows(2).all(follows), "the runs should have no gaps or duplicates");
     assert!(runs.len() <= 4, "{} runs", runs.len());

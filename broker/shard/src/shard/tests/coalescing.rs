@@ -52,10 +52,10 @@ impl World {
         let all = all.map(|publish| QueuePublish { origin: heard.clone(), ..publish });
         self.shard.handle_input(ShardInput::Publish(all.into()));
         self.shard.end_turn();
-        let is_confirmed = heard.0.lock().unwrap().iter().any(|(_, said)| said.is_ok());
+        let is_confirmed = heard.0.lock().iter().any(|(_, said)| said.is_ok());
         assert!(!is_confirmed, "nothing should be confirmed before it is durable");
-        self.until(|_| heard.0.lock().unwrap().len() == N).await;
-        let heard = std::mem::take(&mut *heard.0.lock().unwrap());
+        self.until(|_| heard.0.lock().len() == N).await;
+        let heard = std::mem::take(&mut *heard.0.lock());
         heard.into_iter().filter_map(|(token, said)| Some((token, said.err()?.code))).collect()
     }
 

@@ -74,10 +74,10 @@ async fn last_replica_keeps_serving_although_it_is_corrupt() {
 #[tokio::test]
 async fn corrupt_replica_sends_no_durable_report_after_resubscribing() {
     let mut world = World::follows();
-    world.sent.0.lock().unwrap().clear();
+    world.sent.0.lock().clear();
     world.shard.context.report_durable(incarnation(2), QUEUE, invalid_peer::EPOCH, world.end());
     world.report_corruption();
-    let sent = world.sent.0.lock().unwrap();
+    let sent = world.sent.0.lock();
     assert!(matches!(sent[..], [PeerFrame::Durable(_), PeerFrame::Subscribe(_)]), "{sent:?}");
 }
 

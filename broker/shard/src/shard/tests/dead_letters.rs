@@ -33,7 +33,7 @@ pub struct Kept {
 
 impl DeadLetterPort for Kept {
     fn source_status(&self, _: QueueId) -> SourceStatus {
-        self.sources.lock().unwrap().unwrap_or(SourceStatus::Exists)
+        self.sources.lock().unwrap_or(SourceStatus::Exists)
     }
 
     fn routing_version(&self) -> u64 {
@@ -58,7 +58,7 @@ impl DeadLetterPort for Kept {
         if self.refuses.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok() {
             return false;
         }
-        self.letters.lock().unwrap().push(letters);
+        self.letters.lock().push(letters);
         true
     }
 }
@@ -66,7 +66,7 @@ impl DeadLetterPort for Kept {
 impl Kept {
     /// Removes and returns the latest transfer.
     pub fn taken(&self) -> Option<TransferRequest> {
-        self.letters.lock().unwrap().pop()
+        self.letters.lock().pop()
     }
 }
 
@@ -126,7 +126,7 @@ impl World {
     }
 
     pub(super) fn transfers_sent(&self) -> usize {
-        self.mail.letters.lock().unwrap().len()
+        self.mail.letters.lock().len()
     }
 }
 
@@ -159,7 +159,7 @@ async fn dead_letters_are_transferred_once_and_removed_when_delivered() {
     let mut world = World::with_dead(3).await;
     world.mail.bound.store(1, Ordering::Relaxed);
     world.in_time(|world| world.transfers_sent() == 1).await;
-    let letters = world.mail.letters.lock().unwrap().pop().unwrap();
+    let letters = world.mail.letters.lock().pop().unwrap();
     assert_eq!((letters.parts[0].count(), letters.source.exchange.as_str()), (3, "lost"));
     assert_eq!(world.dead(), (3, 0));
     let epoch = letters.epoch;
@@ -203,7 +203,7 @@ async fn transfer_is_submitted_in_full_or_not_at_all() {
     });
     assert_eq!(world.transfers_sent(), 0);
     world.in_time(|world| world.transfers_sent() == 1).await;
-    let letters = world.mail.letters.lock().unwrap();
+    let letters = world.mail.letters.lock();
     assert_eq!(letters[0].batches.iter().map(|batch| batch.count()).sum::<u32>(), 3);
 }
 
@@ -213,7 +213,7 @@ async fn rejected_transfer_is_retried_with_the_same_sequence_numbers() {
     let mut world = World::with_dead(3).await;
     world.mail.bound.store(1, Ordering::Relaxed);
     world.in_time(|world| world.transfers_sent() == 1).await;
-    let refused = world.mail.letters.lock().unwrap().pop().unwrap();
+    let refused = world.mail.letters.lock().pop().unwrap();
     let obstacle = Obstacle::Failed(ErrorBody::not_done(ErrorCode::QueueFull, "it is full"));
     let target = refused.parts[0].routes[0][0];
     let carried = refused.result(vec![Unfinished { target, next: Seq(0), obstacle }]);
@@ -221,7 +221,7 @@ async fn rejected_transfer_is_retried_with_the_same_sequence_numbers() {
     world.shard.end_turn();
     assert_eq!((world.dead(), world.transfers_sent()), ((3, 0), 0), "the retry should be delayed");
     world.in_time(|world| world.transfers_sent() == 1).await;
-    assert_eq!(world.mail.letters.lock().unwrap()[0].parts, refused.parts);
+    assert_eq!(world.mail.letters.lock()[0].parts, refused.parts);
     assert_eq!(world.mail.taken().unwrap().backlog, None);
 }
 
@@ -263,7 +263,7 @@ async fn dead_letters_split_between_cache_and_disk_are_sent() {
             world.takes(&[Some(60_000); 20]).await.unwrap();
         }
         world.mail.bound.store(1, Ordering::Relaxed);
-        let sent = |world: &World| world.mail.letters.lock().unwrap().pop();
+        let sent = |world: &World| world.mail.letters.lock().pop();
         let mut letters = 0;
         while letters < 60 {
             world.in_time(|world| world.transfers_sent() == 1).await;

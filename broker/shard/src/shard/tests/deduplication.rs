@@ -18,7 +18,7 @@ pub(super) struct Outcomes(pub Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
 
 impl PublishOrigin for Outcomes {
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
-        self.0.lock().unwrap().extend(outcomes);
+        self.0.lock().extend(outcomes);
     }
 }
 
@@ -64,8 +64,8 @@ impl World {
         adjust(&mut publish);
         self.shard.handle_input(ShardInput::Publish(vec![publish]));
         self.shard.end_turn();
-        self.until(|_| !heard.0.lock().unwrap().is_empty()).await;
-        let mut heard = heard.0.lock().unwrap();
+        self.until(|_| !heard.0.lock().is_empty()).await;
+        let mut heard = heard.0.lock();
         assert_eq!(heard.len(), 1, "expected exactly one outcome");
         heard.pop().unwrap().1
     }
@@ -101,7 +101,7 @@ impl World {
 
     /// Like `reviews_producers`, `after_ms` after the last message and with every source in `status`.
     async fn reviews_sources(&mut self, status: SourceStatus, after_ms: u64) -> usize {
-        *self.mail.sources.lock().unwrap() = Some(status);
+        *self.mail.sources.lock() = Some(status);
         self.log_mut().skip_time(after_ms);
         self.reviews_producers(Some(&[])).await
     }
@@ -247,11 +247,11 @@ async fn deleted_sources_are_forgotten_and_their_late_resends_are_not_stored() {
     world.allow_source_records();
     assert_eq!(world.reviews_sources(SourceStatus::Deleted, 120_000).await, 0);
     for status in [SourceStatus::Deleted, SourceStatus::Missing, SourceStatus::Unknown] {
-        *world.mail.sources.lock().unwrap() = Some(status);
+        *world.mail.sources.lock() = Some(status);
         let late = world.outcome_of(1, 1, false, |it| it.producer = Some(source(0))).await;
         assert_eq!(late.unwrap_err().code, ErrorCode::ProducerForgotten);
     }
-    *world.mail.sources.lock().unwrap() = None;
+    *world.mail.sources.lock() = None;
     world.outcome_of(1, 1, false, |it| it.producer = Some(source(20))).await.unwrap();
     assert_eq!(world.stored(), 21);
 }

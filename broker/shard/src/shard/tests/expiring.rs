@@ -14,18 +14,18 @@ pub(super) struct Outcomes(Mutex<Vec<Result<(), ErrorBody>>>);
 
 impl Outcomes {
     pub fn is_empty(&self) -> bool {
-        self.0.lock().unwrap().is_empty()
+        self.0.lock().is_empty()
     }
 
     /// The last outcome.
     pub fn last(&self) -> Result<(), ErrorBody> {
-        self.0.lock().unwrap().pop().unwrap()
+        self.0.lock().pop().unwrap()
     }
 }
 
 impl PublishOrigin for Outcomes {
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
-        self.0.lock().unwrap().extend(outcomes.into_iter().map(|(_, outcome)| outcome));
+        self.0.lock().extend(outcomes.into_iter().map(|(_, outcome)| outcome));
     }
 }
 

@@ -109,7 +109,7 @@ impl Follower {
     }
 
     fn last_report(&self) -> Option<ReaderReport> {
-        self.world.sent.0.lock().unwrap().iter().rev().find_map(|frame| match frame {
+        self.world.sent.0.lock().iter().rev().find_map(|frame| match frame {
             PeerFrame::Readers(report) => Some(*report),
             _ => None,
         })

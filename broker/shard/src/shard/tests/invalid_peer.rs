@@ -80,7 +80,7 @@ impl World {
 
     /// The latest subscription that the shard sent.
     pub(super) fn subscription(&self) -> Subscription {
-        let sent = self.sent.0.lock().unwrap();
+        let sent = self.sent.0.lock();
         let subscribed = sent.iter().rev().find_map(|frame| match frame {
             PeerFrame::Subscribe(subscriptions) => subscriptions.first().copied(),
             _ => None,

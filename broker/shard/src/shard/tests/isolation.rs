@@ -17,18 +17,18 @@ pub(super) struct OutcomeRecorder(Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
 
 impl PublishOrigin for OutcomeRecorder {
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
-        self.0.lock().unwrap().extend(outcomes);
+        self.0.lock().extend(outcomes);
     }
 }
 
 impl OutcomeRecorder {
     pub(super) fn has_heard(&self) -> bool {
-        !self.0.lock().unwrap().is_empty()
+        !self.0.lock().is_empty()
     }
 
     /// The outcomes since the last call, by token. `None` is a confirm.
     pub(super) fn sent(&self) -> Vec<(u64, Option<(ErrorCode, Outcome)>)> {
-        let sent = std::mem::take(&mut *self.0.lock().unwrap());
+        let sent = std::mem::take(&mut *self.0.lock());
         let short = |result: Result<(), ErrorBody>| result.err().map(|e| (e.code, e.outcome));
         sent.into_iter().map(|(token, result)| (token, short(result))).collect()
     }
@@ -50,7 +50,7 @@ impl ConsumerSink for CloseRecorder {
         panic!("unexpected settle outcome: the test settles nothing");
     }
     fn closed(&self, error: ErrorBody) {
-        self.0.lock().unwrap().push(error.code);
+        self.0.lock().push(error.code);
     }
 }
 
@@ -192,7 +192,7 @@ async fn isolated_leader_redirects_clients_and_reports_appended_publishes_as_unk
     assert_eq!(producer.sent(), [], "the publish should wait, because the follower may reconnect");
     world.set_coordinator_reachable(false);
     assert_eq!(producer.sent(), [(1, Some((ErrorCode::Unconfirmed, Outcome::Unknown)))]);
-    assert_eq!(*consumer.0.lock().unwrap(), [ErrorCode::NotLeader]);
+    assert_eq!(*consumer.0.lock(), [ErrorCode::NotLeader]);
 
     let before = world.end();
     world.publishes_for(&producer, 2);

@@ -34,11 +34,11 @@ pub(super) struct RecordingConsumer(Mutex<Vec<String>>);
 impl RecordingConsumer {
     /// The events since the last call.
     pub fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap())
+        std::mem::take(&mut self.0.lock())
     }
 
     fn record(&self, event: String) {
-        self.0.lock().unwrap().push(event);
+        self.0.lock().push(event);
     }
 }
 

@@ -66,7 +66,7 @@ impl World {
 
     /// The epoch of each batch that was streamed.
     fn epochs_streamed(&self) -> Vec<u64> {
-        let sent = self.sent.0.lock().unwrap().clone();
+        let sent = self.sent.0.lock().clone();
         let runs = sent.into_iter().flat_map(|frame| match frame {
             PeerFrame::Append(runs) => runs,
             _ => Vec::new(),

@@ -16,13 +16,13 @@ pub(super) struct Holding(Mutex<Vec<OffsetRange>>);
 
 impl ConsumerSink for Holding {
     fn attached(&self, attached: ConsumerAttached) {
-        self.0.lock().unwrap().extend(attached.held);
+        self.0.lock().extend(attached.held);
     }
     fn deliver(&self, _epoch: Epoch, _lease: Lease, runs: Vec<DeliveredRun>) -> bool {
         let range = |run: DeliveredRun| {
             OffsetRange::new(run.first, run.first.plus(u64::from(run.messages.count())))
         };
-        self.0.lock().unwrap().extend(runs.into_iter().map(range));
+        self.0.lock().extend(runs.into_iter().map(range));
         true
     }
     fn settled(&self, up_to: u64) {
@@ -139,7 +139,7 @@ async fn deliveries_from_before_an_unclean_election_cannot_be_claimed() {
             let ranges = vec![OffsetRange::new(Offset(3), Offset(5))];
             let claim = Claim { queue: QUEUE, epoch: Epoch(delivered_in), ranges };
             let consumer = world.attaches_holding(0, Some(claim));
-            std::mem::take(&mut *consumer.0.lock().unwrap())
+            std::mem::take(&mut *consumer.0.lock())
         }
     };
     assert_eq!(held(6).await, []);
@@ -183,7 +183,7 @@ async fn new_leader_delivers_nothing_until_consumers_could_claim_their_messages(
         queue.start_serving(log, ctx);
     });
     let consumer = world.attaches_at(serves, 10, None);
-    let held = || consumer.0.lock().unwrap().clone();
+    let held = || consumer.0.lock().clone();
     assert_eq!(held(), []);
     world.shard.context.begin(serves + Duration::from_millis(100));
     world.shard.with_queue(QUEUE, |_, ctx| ctx.touch(QUEUE));
@@ -204,7 +204,7 @@ async fn leader_accepts_no_publishes_or_settles_during_a_handover() {
     world.until(|world| world.applied() == end).await;
     assert_eq!(producer.sent(), [(1, None)]);
     let consumer = world.attaches_holding(1, None);
-    let ranges = consumer.0.lock().unwrap().clone();
+    let ranges = consumer.0.lock().clone();
     assert_eq!(ranges.len(), 1, "the message should have been delivered");
 
     world.hands_over();
@@ -256,7 +256,7 @@ impl ConsumerSink for FailedSettles {
         panic!("unexpected settle confirmation up to {up_to}");
     }
     fn settle_failed(&self, number: u64, error: ErrorBody) {
-        self.0.lock().unwrap().push((number, error.code, error.outcome));
+        self.0.lock().push((number, error.code, error.outcome));
     }
     fn closed(&self, _error: ErrorBody) {}
 }
@@ -279,7 +279,7 @@ async fn deposed_leader_reports_an_appended_settle_as_unknown() {
         "the ack should be appended but not committed"
     );
     world.reads(QueueState { epoch: Epoch(2), ..state(Some(2), &[1, 2]) }, 1);
-    assert_eq!(*consumer.0.lock().unwrap(), [(1, ErrorCode::Unsettled, Outcome::Unknown)]);
+    assert_eq!(*consumer.0.lock(), [(1, ErrorCode::Unsettled, Outcome::Unknown)]);
 }
 
 /// The move was never committed, so its target may have had later sequence numbers. It would

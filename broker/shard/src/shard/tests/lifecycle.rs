@@ -10,11 +10,11 @@ async fn queues_act_in_insertion_order() {
     for queue in &queues {
         world.reads_of(*queue, state(Some(2), &[1, 2]), 0);
     }
-    world.sent.0.lock().unwrap().clear();
+    world.sent.0.lock().clear();
     let (peer, side, store) = (incarnation(2), Side::Dialed, StoreId(Uuid::nil()));
     let up = PeerEvent::Up { peer, store, side, promises: None };
     world.shard.handle_input(ShardInput::Peer(up));
-    let sent = std::mem::take(&mut *world.sent.0.lock().unwrap());
+    let sent = std::mem::take(&mut *world.sent.0.lock());
     let subscribed = sent.iter().flat_map(|frame| match frame {
         PeerFrame::Subscribe(subscriptions) => {
             subscriptions.iter().map(|subscription| subscription.queue).collect()

@@ -45,7 +45,6 @@ mod unsaved_definition;
 mod waves;
 mod write_amplification;
 
-use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
@@ -67,6 +66,7 @@ use bellwether_protocol::ids::{
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_protocol::peer::{NoPosition, PeerFrame};
 use bellwether_replication::{CasOutcome, Timing};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
@@ -111,7 +111,7 @@ struct SentFrames(
 
 impl PeerSender for SentFrames {
     fn to_leader(&self, _to: BrokerIncarnation, frame: PeerFrame) -> bool {
-        self.0.lock().unwrap().push(frame);
+        self.0.lock().push(frame);
         true
     }
 
@@ -119,12 +119,12 @@ impl PeerSender for SentFrames {
         if self.1.load(Relaxed) && matches!(frame, PeerFrame::Append(_)) {
             return SendOutcome::Full;
         }
-        self.0.lock().unwrap().push(frame);
+        self.0.lock().push(frame);
         SendOutcome::Sent
     }
 
     fn to_broker(&self, _to: BrokerId, frame: PeerFrame) -> bool {
-        self.0.lock().unwrap().push(frame);
+        self.0.lock().push(frame);
         true
     }
 
@@ -151,7 +151,7 @@ impl RelayPort for AskedRelays {
         _: BrokerIncarnation,
         _: Epoch,
     ) {
-        self.0.lock().unwrap().push(broker);
+        self.0.lock().push(broker);
     }
 }
 
@@ -169,7 +169,7 @@ impl QueueStateStore for RecordingStateStore {
     }
 
     fn delete_unused(&self, queue: QueueId) {
-        self.unused.lock().unwrap().push(queue);
+        self.unused.lock().push(queue);
     }
 
     fn reread(&self, _queues: Vec<QueueId>) {}
@@ -419,7 +419,7 @@ impl World {
             connection,
             frames,
         }));
-        let sent = std::mem::take(&mut *self.sent.0.lock().unwrap());
+        let sent = std::mem::take(&mut *self.sent.0.lock());
         let answer = sent.into_iter().rfind(|frame| matches!(frame, PeerFrame::Positions(..)));
         answer.expect("the shard should answer the position request")
     }

@@ -14,7 +14,7 @@ impl ConsumerSink for DeliveryRecorder {
     fn attached(&self, _attached: ConsumerAttached) {}
     fn deliver(&self, _epoch: Epoch, _lease: Lease, runs: Vec<DeliveredRun>) -> bool {
         assert!(runs.iter().all(|run| run.messages.iter().next().unwrap().body == "body"));
-        self.0.lock().unwrap().push(runs.iter().map(|run| run.first).collect());
+        self.0.lock().push(runs.iter().map(|run| run.first).collect());
         true
     }
     fn settled(&self, up_to: u64) {
@@ -60,9 +60,9 @@ async fn interleaved_messages_of_one_priority_are_read_together() {
         let sink = Arc::new(DeliveryRecorder::default());
         let soon = Instant::now() + Duration::from_secs(1);
         world.attaches_sink(soon, sink.clone(), MESSAGES as u32, None);
-        let came = || sink.0.lock().unwrap().iter().map(Vec::len).sum::<usize>() as u64;
+        let came = || sink.0.lock().iter().map(Vec::len).sum::<usize>() as u64;
         world.in_time(|_| came() == MESSAGES).await;
-        let together = sink.0.lock().unwrap();
+        let together = sink.0.lock();
         assert!(together.len() as u64 <= 2 * PRIORITIES, "too many deliveries: {}", together.len());
         let of = |urgency| (1..=MESSAGES).filter(move |at| (at - 1) % PRIORITIES == urgency);
         let expected: Vec<_> = (0..PRIORITIES).rev().flat_map(of).map(Offset).collect();

@@ -33,15 +33,15 @@ struct EventRecorder(
 
 impl EventRecorder {
     fn record(&self, event: ConsumerEvent) {
-        self.0.lock().unwrap().push(event);
+        self.0.lock().push(event);
     }
 
     fn sent(&self) -> Vec<ConsumerEvent> {
-        std::mem::take(&mut *self.0.lock().unwrap())
+        std::mem::take(&mut *self.0.lock())
     }
 
     fn has_received(&self, event: &ConsumerEvent) -> bool {
-        self.0.lock().unwrap().contains(event)
+        self.0.lock().contains(event)
     }
 }
 

@@ -28,17 +28,17 @@ impl Inbox {
     }
 
     pub fn role(&self) -> Option<ReaderRole> {
-        *self.role.lock().unwrap()
+        *self.role.lock()
     }
 
     /// The offsets received since the last call, each with its redelivered flag.
     pub fn take_with_flags(&self) -> Vec<(u64, bool)> {
-        std::mem::take(&mut *self.messages.lock().unwrap())
+        std::mem::take(&mut *self.messages.lock())
     }
 
     /// The offsets received since the last call.
     pub fn take(&self) -> Vec<u64> {
-        self.messages.lock().unwrap().drain(..).map(|(offset, _)| offset).collect()
+        self.messages.lock().drain(..).map(|(offset, _)| offset).collect()
     }
 }
 
@@ -47,7 +47,7 @@ impl ConsumerSink for Inbox {
         Some(1)
     }
     fn role_changed(&self, role: ReaderRole) {
-        *self.role.lock().unwrap() = Some(role);
+        *self.role.lock() = Some(role);
     }
     fn selector(&self) -> Option<Arc<dyn MessageSelector>> {
         self.selector.clone()
@@ -56,7 +56,7 @@ impl ConsumerSink for Inbox {
     fn deliver(&self, _epoch: Epoch, _lease: Lease, runs: Vec<DeliveredRun>) -> bool {
         for run in runs {
             let offsets = run.first.0..run.first.0 + u64::from(run.messages.count());
-            self.messages.lock().unwrap().extend(offsets.map(|offset| (offset, run.redelivered)));
+            self.messages.lock().extend(offsets.map(|offset| (offset, run.redelivered)));
         }
         true
     }
@@ -258,7 +258,7 @@ impl Served {
     }
 
     pub fn is_auto_deleted(&self) -> bool {
-        !self.world.keeper.unused.lock().unwrap().is_empty()
+        !self.world.keeper.unused.lock().is_empty()
     }
 }
 
@@ -288,7 +288,7 @@ async fn cancelled_consumer_keeps_what_it_was_sent_and_releases_the_rest() {
     queue.regulate(1, prefetch(9));
     assert_eq!((first.take(), queue.counts()), (vec![1], (1, 0)));
     let second = queue.attach(2, PUSH, prefetch(9));
-    assert_eq!(*second.messages.lock().unwrap(), [(2, false)]);
+    assert_eq!(*second.messages.lock(), [(2, false)]);
     queue.settle(1, Settlement::Ack, 1);
     queue.detach(1);
     queue.commit().await;

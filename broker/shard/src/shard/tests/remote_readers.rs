@@ -97,7 +97,7 @@ impl Leader {
     async fn send(&mut self, report: ReaderReport) -> bool {
         self.stream.world.hears(Side::Accepted, PeerFrame::Readers(report));
         self.replicate().await;
-        let sent = std::mem::take(&mut *self.stream.world.sent.0.lock().unwrap());
+        let sent = std::mem::take(&mut *self.stream.world.sent.0.lock());
         sent.iter().any(|frame| matches!(frame, PeerFrame::ReadersAnswer { grant: Some(_), .. }))
     }
 

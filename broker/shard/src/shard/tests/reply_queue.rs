@@ -24,7 +24,7 @@ impl ConsumerSink for DeliveryRecorder {
         assert!(lease.is_valid(Instant::now()));
         for run in runs {
             let offsets = (0..u64::from(run.messages.count())).map(|at| run.first.plus(at));
-            self.got.lock().unwrap().extend(offsets.map(|at| (at, run.redelivered)));
+            self.got.lock().extend(offsets.map(|at| (at, run.redelivered)));
         }
         true
     }
@@ -41,7 +41,7 @@ impl ConsumerSink for DeliveryRecorder {
 
 impl DeliveryRecorder {
     fn took(&self) -> Vec<(u64, bool)> {
-        let got = std::mem::take(&mut *self.got.lock().unwrap());
+        let got = std::mem::take(&mut *self.got.lock());
         got.into_iter().map(|(at, redelivered)| (at.0, redelivered)).collect()
     }
 }

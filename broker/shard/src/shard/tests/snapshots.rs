@@ -54,15 +54,11 @@ async fn replica_reports_no_position_while_a_snapshot_is_installed() {
     let next = Epoch(EPOCH.0 + 1);
     world.reads(QueueState { epoch: next, ..state(Some(2), &[1, 2]) }, 1);
     let number = world.subscription().number;
-    world.sent.0.lock().unwrap().clear();
+    world.sent.0.lock().clear();
     let (last_epoch, end) = (Some(EPOCH), Offset(5));
     let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch: next, last_epoch, end, number };
     world.hears(Side::Dialed, answer);
-    assert_eq!(
-        *world.sent.0.lock().unwrap(),
-        [],
-        "the replica should send nothing during the install"
-    );
+    assert_eq!(*world.sent.0.lock(), [], "the replica should send nothing during the install");
     world.until(|world| !world.shard.queues[&QUEUE].log().is_installing()).await;
     assert_eq!(world.end(), Offset(1));
 }

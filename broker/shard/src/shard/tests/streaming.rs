@@ -30,11 +30,11 @@ impl World {
     /// Drains the follower's outbox and returns the frames that the leader then sends.
     fn drain_follower_outbox(&mut self) -> Vec<PeerFrame> {
         self.sent.1.store(false, Relaxed);
-        self.sent.0.lock().unwrap().clear();
+        self.sent.0.lock().clear();
         self.shard
             .handle_input(ShardInput::Peer(PeerEvent::OutboxDrained { peer: incarnation(2) }));
         self.shard.end_turn();
-        std::mem::take(&mut *self.sent.0.lock().unwrap())
+        std::mem::take(&mut *self.sent.0.lock())
     }
 }
 

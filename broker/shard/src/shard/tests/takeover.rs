@@ -154,7 +154,7 @@ async fn queue_without_consumers_waits_for_nobody_and_marks_nothing() {
     queue.fill(4).await;
     assert_eq!(queue.world.end(), Offset(5), "a new queue needs no record");
     queue.fail_over().await;
-    assert_eq!((queue.counts(), queue.world.relays.0.lock().unwrap().len()), ((4, 0), 0));
+    assert_eq!((queue.counts(), queue.world.relays.0.lock().len()), ((4, 0), 0));
     assert_eq!(queue.flags(4).await, [false; 4]);
 }
 
@@ -246,7 +246,7 @@ async fn takeover_waits_for_each_broker_until_it_answers_or_expires() {
     let mut queue = Served::logging(|_| {}).await;
     queue.join(1, RELAYED).await;
     queue.fail_over().await;
-    assert_eq!(*queue.world.relays.0.lock().unwrap(), [incarnation(1), incarnation(2)]);
+    assert_eq!(*queue.world.relays.0.lock(), [incarnation(1), incarnation(2)]);
     queue.relay_answers(1);
     let (epoch, broker) = (Epoch(1), incarnation(2));
     queue.input(ShardInput::ConsumersAwaited { queue: QUEUE, epoch, broker, answered: true });

@@ -5,8 +5,10 @@
 //! client.
 
 use std::cmp::Reverse;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::KIB;
 
@@ -81,7 +83,7 @@ impl StalledClients {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Tracked>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bellwether_protocol::names::VirtualHost;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{MemoryCharge, Pool};
 use crate::telemetry::metrics::Metrics;
@@ -71,7 +72,7 @@ impl Uploads {
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock()
     }
 }
 

@@ -3,12 +3,13 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use bellwether_coordinator::records::OperatorCap;
 use bellwether_protocol::client::stats::LimitUse;
 use bellwether_protocol::names::VirtualHost;
+use parking_lot::Mutex;
 
 use super::queues::Column;
 use super::{Family, Kind};
@@ -61,7 +62,7 @@ impl LimitSamples {
     /// A shovel consumes and publishes on two connections, so a virtual host's links share this.
     #[must_use]
     pub fn overshoot_of_links(&self, host: &VirtualHost) -> Arc<Overshoot> {
-        let mut all = self.of_links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.of_links.lock();
         all.retain(|_, overshoot| overshoot.strong_count() > 0);
         let overshoot = all.get(host).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(host.clone(), Arc::downgrade(&overshoot));

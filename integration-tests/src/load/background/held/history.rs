@@ -1,9 +1,10 @@
 //! The history of one queue: passes its events to the checks, and their findings to the recorder.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_client::Delivery;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::checker::{GroupOrder, Ledger, MessageId, Violation};
 use crate::recorder::Recorder;
@@ -105,6 +106,6 @@ impl History {
     }
 
     fn checks(&self) -> MutexGuard<'_, Checks> {
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checks.lock()
     }
 }

@@ -4,12 +4,13 @@
 mod connections;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use bellwether_amqp::Method;
 use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::eventually::eventually;
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
@@ -82,7 +83,7 @@ async fn no_job_is_lost_by_workers_that_retry_park_move_and_reject_it() -> Resul
 async fn work(mut worker: Worker, mut random: StdRng, deliveries: Deliveries) -> Result<()> {
     loop {
         let job = worker.receive().await?;
-        *deliveries.lock().unwrap().entry(job.clone()).or_default() += 1;
+        *deliveries.lock().entry(job.clone()).or_default() += 1;
         match WAYS.get(random.random_range(0..=WAYS.len())) {
             None => worker.settle(false).await?,
             Some(way) if random.random() => {
@@ -99,9 +100,9 @@ async fn work(mut worker: Worker, mut random: StdRng, deliveries: Deliveries) ->
 
 /// Waits until every job has been delivered several more times, which a lost one never is.
 async fn wait_for_round(deliveries: &Deliveries) -> Result<()> {
-    deliveries.lock().unwrap().clear();
+    deliveries.lock().clear();
     eventually("every job to keep circulating", TIMEOUT, async || {
-        let counts = deliveries.lock().unwrap().clone();
+        let counts = deliveries.lock().clone();
         let circulating = counts.values().filter(|count| **count >= DELIVERIES_PER_ROUND).count();
         ensure!(circulating == JOBS, "{counts:?}");
         Ok(())

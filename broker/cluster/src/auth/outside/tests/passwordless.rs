@@ -47,7 +47,7 @@ async fn stored_permissions_replace_the_groups_and_follow_the_record_and_the_dir
     for changed in [stored("ann"), stored("another"), local] {
         login.revalidate(&changed, (&user, &mut proof), FAR).await.unwrap_err();
     }
-    *directory.answer.lock().unwrap() = Answer::Wrong;
+    *directory.answer.lock() = Answer::Wrong;
     proof.changed().await;
     let ended = login.revalidate(&users, (&user, &mut proof), FAR).await;
     assert_eq!(ended.unwrap_err(), watch::WITHDRAWN);
