@@ -246,7 +246,7 @@ pub const FEATURE_LEVEL_EXACT_BINDINGS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 pub const FEATURE_LEVEL_DEDUPLICATION: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
 /// The feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
+pub const FEATURE_LEVEL: u32 = 13;
 
 impl BrokerRecord {
     /// The address advertised to clients.

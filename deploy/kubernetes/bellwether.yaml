@@ -157,7 +157,7 @@ spec:
                   app.kubernetes.io/name: bellwether
       containers:
         - name: broker
-          image: bellwether:0.1.8
+          image: bellwether:0.1.9
           # Pod ordinals start at 0 and broker ids at 1. Each broker advertises its DNS name.
           command: ["/bin/sh", "-c"]
           args:

@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use bellwether_coordinator::records::{
-    BrokerRecord, FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_POLICIES, FEATURE_LEVEL_RETRY_FLOORS,
+    BrokerRecord, FEATURE_LEVEL, FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_POLICIES,
+    FEATURE_LEVEL_RETRY_FLOORS,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, QueueId};
@@ -13,6 +14,28 @@ use bellwether_shard::names::reply;
 use super::Catalog;
 
 impl Catalog {
+    /// Whether the upgrade is finalized: no broker of the previous release is a member or can become
+    /// one. Until then, nothing may be stored or sent that such a broker cannot read.
+    #[must_use]
+    pub fn is_finalized(&self) -> bool {
+        self.guarantees(FEATURE_LEVEL)
+    }
+
+    /// Admits the feature `what`, which the previous release lacks.
+    ///
+    /// # Errors
+    /// `NotAllowed` until the upgrade is finalized.
+    pub fn require_finalized(&self, what: &str) -> Result<(), ErrorBody> {
+        if self.is_finalized() {
+            return Ok(());
+        }
+        let text = format!(
+            "{what} needs a finalized upgrade: upgrade all brokers, and run `bellwether cluster \
+             finalize-upgrade`"
+        );
+        Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
+    }
+
     /// Whether messages with different routing keys may share a forward and a log record: no broker
     /// of release 0.1.0 is a member or can become one. Each broker learns this separately, so
     /// another broker, or a shard of this one, may not know it yet.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bellwether_coordinator::records::{
-    BrokerRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_AMQP10, FEATURE_LEVEL_CLUSTER_TIME,
-    FEATURE_LEVEL_FORGET_SOURCES, FEATURE_LEVEL_RECOVERY_EVIDENCE, FEATURE_LEVEL_REQUEUE_CAUSES,
-    QueueDefinition, QueueState,
+    BrokerRecord, FEATURE_LEVEL, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_AMQP10,
+    FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_FORGET_SOURCES, FEATURE_LEVEL_RECOVERY_EVIDENCE,
+    FEATURE_LEVEL_REQUEUE_CAUSES, QueueDefinition, QueueState,
 };
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_replication::Membership;
@@ -166,6 +166,7 @@ fn live_brokers(tree: &Tree, has_all_queues: bool) -> LiveBrokers {
             .then(|| tree.format.guarantees(FEATURE_LEVEL_CLUSTER_TIME, &brokers)),
         annotate_records: tree.format.guarantees(FEATURE_LEVEL_AMQP10, &brokers),
         source_records: tree.format.guarantees(FEATURE_LEVEL_FORGET_SOURCES, &brokers),
+        is_finalized: tree.format.guarantees(FEATURE_LEVEL, &brokers),
         brokers,
         membership,
         racks: tree.racks.clone(),

@@ -258,6 +258,8 @@ pub struct LiveBrokers {
     /// Whether every broker reads `ForgetSources` records, and records with keys or publishing ids.
     pub source_records: bool,
     pub membership: Membership,
+    /// The upgrade is finalized: no broker of the previous release is a member or can become one.
+    pub is_finalized: bool,
     /// Includes the brokers that are no longer live.
     pub racks: Racks,
     /// The shards have received every queue that existed when this process started.

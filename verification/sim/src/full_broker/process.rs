@@ -491,6 +491,7 @@ impl FullBroker {
             })
             .collect();
         self.mailbox.push_back(ShardInput::Brokers(Arc::new(LiveBrokers {
+            is_finalized: true,
             escapes_sparkplug: false,
             brokers,
             keyed_records: self.workload.has_groups(),
