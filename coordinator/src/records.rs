@@ -8,6 +8,7 @@ mod history;
 mod json;
 mod parameters;
 mod placement;
+mod release;
 mod salvage_gaps;
 mod shutdown;
 mod survivor;
@@ -24,6 +25,7 @@ pub use parameters::{
     LinkTerms, ParametersRecord, ShovelProgress, StoredParameter, has_masked_password,
 };
 pub use placement::{OperatorPlacement, REPLICAS_DEFAULT, REPLICAS_MAX, ReplicationSettings};
+pub use release::{FEATURE_LEVEL, FORMAT, FORMAT_PREVIOUS, PREVIOUS_RELEASE};
 pub use salvage_gaps::SalvageGaps;
 pub use shutdown::Shutdown;
 pub use survivor::SoleSurvivor;
@@ -60,20 +62,6 @@ pub struct ClusterRecord {
     pub unknown: UnknownFields,
 }
 
-/// The newest metadata format that this version reads and writes, and that of a new cluster.
-pub const FORMAT: u32 = format_of(FEATURE_LEVEL);
-
-/// The format that every version can join. Release 0.1.0 creates its clusters with it.
-pub const FORMAT_FIRST: u32 = format_of(0);
-
-/// The metadata format once a declaration or publish has used this [`FEATURE_LEVEL`]. It keeps out
-/// older versions, which would ignore single active consumer, garble binding arguments on write, or
-/// fail to read a log.
-#[must_use]
-pub const fn format_of(feature_level: u32) -> u32 {
-    feature_level + 1
-}
-
 /// `/brokers/live/<id>.<incarnation>` and `/brokers/ids/<id>`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerRecord {
@@ -87,36 +75,29 @@ pub struct BrokerRecord {
     pub host: String,
     pub version: String,
     pub rack: Option<String>,
-    /// Whether it uses TLS between brokers. Older versions omit this.
+    /// Whether it uses TLS between brokers.
     pub peer_tls: bool,
-    /// Its disk is stalled or recovering, so it would decline to lead. Older versions omit this.
+    /// Its disk is stalled or recovering, so it would decline to lead.
     pub disk_stalls: bool,
-    /// Its disk is so full that it refuses publishes, so no leadership should move there. Older
-    /// versions omit this.
+    /// Its disk is so full that it refuses publishes, so no leadership should move there.
     pub disk_full: bool,
-    /// The evidence, while its peers judge it slow or it is on probation (G18). Older versions omit
-    /// this.
+    /// The evidence, while its peers judge it slow or it is on probation (G18).
     pub slow: Option<String>,
     /// How far its wall clock is ahead of (positive) or behind the cluster's time, in milliseconds,
-    /// while that exceeds the tolerance. Older versions omit this.
+    /// while that exceeds the tolerance.
     pub clock_skew_ms: Option<i64>,
-    /// Whether clocks disagree so that no majority of the brokers shares a time. Older versions
-    /// omit this.
+    /// Whether clocks disagree so that no majority of the brokers shares a time.
     pub clock_disputed: bool,
-    /// Whether it was started with `min-racks` 2. Older versions omit this.
+    /// Whether it was started with `min-racks` 2.
     pub has_rack_floor: bool,
-    /// The setting and address of each port that other machines can use without a login. Older
-    /// versions omit this.
+    /// The setting and address of each port that other machines can use without a login.
     pub open_ports: Vec<(String, String)>,
-    /// Older versions omit this.
     pub stream_addresses: StreamAddresses,
-    /// What it could not import from its definitions file at its start. Older versions omit this.
+    /// What it could not import from its definitions file at its start.
     pub import_problems: Vec<String>,
-    /// The leaderless queues whose ISR names this broker although its replica cannot lead. Older
-    /// versions omit this.
+    /// The leaderless queues whose ISR names this broker although its replica cannot lead.
     pub unusable_replicas: UnusableReplicas,
-    /// The [`FEATURE_LEVEL`] of its version. Older versions omit this: they support only direct and
-    /// fanout exchanges, bindings by routing key, and delivery to all consumers.
+    /// The [`FEATURE_LEVEL`] of its version, or 0 if the record states none.
     pub feature_level: u32,
     pub unknown: UnknownFields,
 }
@@ -142,111 +123,6 @@ pub type UnusableReplicas = Arc<BTreeMap<QueueId, Version>>;
 /// Maximum entries in [`UnusableReplicas`]. They take up to 50 bytes each, so the record stays
 /// within half of ZooKeeper's write limit.
 pub const UNUSABLE_REPLICAS_MAX: usize = 10_000;
-
-/// Adds topic, headers, alternate, internal and auto-delete exchanges, exchange-to-exchange
-/// bindings, and single active consumer.
-pub const FEATURE_LEVEL_EXCHANGES: u32 = 1;
-
-/// Adds message TTL and queue limits.
-pub const FEATURE_LEVEL_LIMITS: u32 = 2;
-
-/// Adds queue length limits.
-pub const FEATURE_LEVEL_LENGTHS: u32 = 3;
-
-/// Adds dead letters, which were released together with length limits.
-pub const FEATURE_LEVEL_DEAD_LETTERS: u32 = FEATURE_LEVEL_LENGTHS;
-
-/// Adds message priorities and retry delays for requeued messages.
-pub const FEATURE_LEVEL_PRIORITIES: u32 = 4;
-
-/// Adds auto-delete and expiring queues, reply queues and policies, which were released
-/// together.
-pub const FEATURE_LEVEL_POLICIES: u32 = 5;
-
-/// Adds moving messages between queues, pull consumers and ack timeouts.
-pub const FEATURE_LEVEL_MOVES: u32 = 6;
-
-/// Adds AMQP 0-9-1: relay connections, ephemeral queues, and the option values that only AMQP
-/// declarations accept. Also adds pages of bindings.
-pub const FEATURE_LEVEL_AMQP: u32 = 7;
-
-/// Adds relayed requeues that state their cause, a relayed prefetch of 0, bindings of an exchange
-/// to itself, and the takeover: `Consumers` records and `AwaitConsumers` requests.
-pub const FEATURE_LEVEL_REQUEUE_CAUSES: u32 = 8;
-
-/// Adds consistent-hash, modulus-hash and random exchanges.
-pub const FEATURE_LEVEL_HASH_EXCHANGES: u32 = 9;
-
-/// Adds scheduled messages, delayed exchanges and message groups, which were released together with
-/// hash exchanges.
-pub const FEATURE_LEVEL_SCHEDULES: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
-
-/// Adds streams, which belong to the same release.
-pub const FEATURE_LEVEL_STREAMS: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
-
-/// Adds probes between brokers, which report the wall clock, and the clock offset in a queue's log.
-pub const FEATURE_LEVEL_CLUSTER_TIME: u32 = 10;
-
-/// Adds cluster generations and the brokers' metadata copies, which belong to the same release.
-pub const FEATURE_LEVEL_REBUILD: u32 = FEATURE_LEVEL_CLUSTER_TIME;
-
-/// Adds shovels and federation, which belong to the same release.
-pub const FEATURE_LEVEL_LINKS: u32 = FEATURE_LEVEL_CLUSTER_TIME;
-
-/// The feature level that added topic logs, for MQTT and STOMP.
-pub const FEATURE_LEVEL_TOPIC_LOGS: u32 = FEATURE_LEVEL_CLUSTER_TIME;
-
-/// Adds the verification of a restarted replica's log, and the record of sole survivors.
-pub const FEATURE_LEVEL_VERIFIED_LOGS: u32 = 11;
-
-/// Adds load reports, pins and changed numbers of replicas, which belong to the same release.
-pub const FEATURE_LEVEL_BALANCING: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
-
-/// Adds retry floors and `ForgetProducers` records, which belong to the same release.
-pub const FEATURE_LEVEL_RETRY_FLOORS: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
-
-/// The feature level at which followers serve a stream's readers.
-pub const FEATURE_LEVEL_FOLLOWER_READS: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
-
-/// Adds [`LinkTerms`].
-pub const FEATURE_LEVEL_LINK_TERMS: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
-
-/// Adds message credit, selectors and annotations for AMQP 1.0, which belong to the same release.
-pub const FEATURE_LEVEL_AMQP10: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
-
-/// Adds recovery from every replica's evidence, and the record of an orderly shutdown.
-pub const FEATURE_LEVEL_RECOVERY_EVIDENCE: u32 = 12;
-
-/// Adds paused queues, which belong to the same release.
-pub const FEATURE_LEVEL_PAUSED_QUEUES: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
-
-/// Adds queues that are grouped by `group-id`, which belong to the same release.
-pub const FEATURE_LEVEL_GROUP_ID: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
-
-/// Adds the stream protocol, which belongs to the same release.
-pub const FEATURE_LEVEL_STREAM_PROTOCOL: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
-
-/// Adds `ForgetSources` records, which belong to the same release.
-pub const FEATURE_LEVEL_FORGET_SOURCES: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
-
-/// Adds limits on virtual hosts and users, and operator policies, which belong to the same release.
-pub const FEATURE_LEVEL_TENANT_LIMITS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
-
-/// Partitioned streams, group members and stored offsets.
-pub const FEATURE_LEVEL_PARTITIONS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
-
-/// Adds the third version of the topic log's rules, which belongs to the same release.
-pub const FEATURE_LEVEL_TOPIC_RULES_3: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
-
-/// Adds pages of the bindings into an exchange, and [`BindingsRecord::exact_from`], which belong to
-/// the same release.
-pub const FEATURE_LEVEL_EXACT_BINDINGS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
-
-/// Adds deduplication by key, which belongs to the same release.
-pub const FEATURE_LEVEL_DEDUPLICATION: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
-
-/// The feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = 13;
 
 impl BrokerRecord {
     /// The address advertised to clients.
@@ -463,8 +339,8 @@ pub struct BindingsRecord {
     pub bindings: Vec<Binding>,
     /// Set in page 0 of a queue that has further pages.
     pub pages: Option<PageTable>,
-    /// The index of the first binding that was added at [`FEATURE_LEVEL_EXACT_BINDINGS`]. Earlier
-    /// ones may have lost the arguments that do not route. `None` if all are earlier.
+    /// The index of the first binding that was stored with all its arguments. Earlier ones may
+    /// have lost the arguments that do not route. `None` if all are earlier.
     pub exact_from: Option<usize>,
     /// Unknown fields inside individual bindings.
     pub entry_fields: UnknownEntryFields<Binding>,

@@ -37,8 +37,6 @@ pub use declare::Declarations;
 pub use declare::bindings::check_key as check_binding_key;
 pub use declare::deduplication::is_same_deduplication;
 pub use declare::exchanges::Unless;
-pub use declare::features::FeatureGates;
-pub use declare::features::message_options::MessageOption;
 pub use declare::groups::is_same_grouped_queue;
 pub use declare::parameters::ParameterChange;
 pub use declare::policies::POLICIES_MAX;

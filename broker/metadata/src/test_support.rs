@@ -14,7 +14,7 @@ use bellwether_coordinator::coordinator::{
 use bellwether_coordinator::embedded::{Embedded, EmbeddedConfig, Faults};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    BrokerRecord, ClusterRecord, FORMAT_FIRST, StoreRecord, UnknownFields,
+    BrokerRecord, ClusterRecord, FORMAT_PREVIOUS, StoreRecord, UnknownFields,
 };
 use bellwether_coordinator::tombstone::registered;
 use bellwether_protocol::client::{QueueOptions, Response};
@@ -370,9 +370,9 @@ impl TestBroker {
     }
 }
 
-/// Creates the cluster record as release 0.1.0 does, unless it exists.
+/// Creates the cluster record of an upgrade that is not finalized, unless it exists.
 async fn create_cluster(session: &dyn Coordinator, cluster: ClusterId) {
-    let record = ClusterRecord { cluster, format: FORMAT_FIRST, unknown: UnknownFields::new() };
+    let record = ClusterRecord { cluster, format: FORMAT_PREVIOUS, unknown: UnknownFields::new() };
     let (path, bytes) = (paths::cluster(), record.to_bytes());
     match session.write(vec![Write::Create { path, bytes, ephemeral: false }]).await {
         Ok(_) | Err(WriteError::Refused { conflict: Conflict::Exists, .. }) => {}

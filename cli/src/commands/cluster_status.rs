@@ -187,6 +187,9 @@ fn print(
     if let Some(line) = view.conditions.paused_line() {
         print_line(&format!("{line}\n"))?;
     }
+    if let Some(line) = view.conditions.finalize_line() {
+        print_line(&format!("{line}\n"))?;
+    }
     if let Some(note) = view.leftovers.note() {
         print_line(&format!("{note}\n"))?;
     }

@@ -14,9 +14,10 @@ use super::copy::Counter;
 use super::{RebuildError, from_json, to_json};
 use crate::coordinator::{Conflict, Coordinator, Path, Version, Write, WriteError};
 use crate::paths;
-use crate::records::{
-    ClusterRecord, FEATURE_LEVEL_REBUILD, FEATURE_LEVEL_VERIFIED_LOGS, format_of,
-};
+use crate::records::ClusterRecord;
+
+/// A tree of a lower metadata format was last used by brokers that kept no copy of it.
+const FIRST_FORMAT_WITH_COPIES: u32 = 11;
 
 /// `/generation`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,13 +68,7 @@ impl Head {
     /// Whether the cluster's format keeps out brokers that neither count writes nor keep a copy.
     #[must_use]
     pub fn has_copies(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|it| it.format >= format_of(FEATURE_LEVEL_REBUILD))
-    }
-
-    /// Whether the cluster's format keeps out brokers that cannot read a copy with a history.
-    #[must_use]
-    pub fn has_histories(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|it| it.format >= format_of(FEATURE_LEVEL_VERIFIED_LOGS))
+        self.cluster.as_ref().is_some_and(|it| it.format >= FIRST_FORMAT_WITH_COPIES)
     }
 
     /// Marks the tree as outdated or replaces its mark, and returns the mark's version.

@@ -59,12 +59,9 @@ pub enum RebuildError {
     OtherLineage,
     #[error("broker {0} is still registered: stop it, or wait until its session has expired")]
     StillLive(BrokerId),
-    #[error("broker {0} has not answered: read its log. It must run version 0.1.3 or later")]
+    #[error("broker {0} has not answered: read its log")]
     Silent(BrokerId),
-    #[error(
-        "no waiting broker has a copy of the metadata; brokers keep one only after the upgrade to \
-         0.1.3 is finalized. Restore ZooKeeper's latest state"
-    )]
+    #[error("no waiting broker has a copy of the metadata: restore ZooKeeper's latest state")]
     NoCopy,
     #[error(transparent)]
     Record(#[from] RecordError),

@@ -69,7 +69,7 @@ const FORMAT_8: &str = include_str!("../../fixtures/tree-format-8.json");
 #[test]
 fn every_document_of_format_8_is_written_back_as_it_was() {
     let documents = documents(FORMAT_8);
-    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_AMQP)), (6, 8));
+    assert_eq!(documents.len(), 6);
     for (kind, document) in documents {
         let again = round_trip(&kind, document.to_string().as_bytes());
         assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{kind:?}");
@@ -82,7 +82,7 @@ const FORMAT_9: &str = include_str!("../../fixtures/tree-format-9.json");
 #[test]
 fn format_9_documents_round_trip() {
     let documents = documents(FORMAT_9);
-    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_REQUEUE_CAUSES)), (4, 9));
+    assert_eq!(documents.len(), 4);
     for (place, document) in documents {
         let again = round_trip(&place, document.to_string().as_bytes());
         assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{place:?}");
@@ -104,7 +104,7 @@ const FORMAT_10: &str = include_str!("../../fixtures/tree-format-10.json");
 #[test]
 fn format_10_documents_round_trip() {
     let documents = documents(FORMAT_10);
-    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_HASH_EXCHANGES)), (2, 10));
+    assert_eq!(documents.len(), 2);
     for (place, document) in documents {
         let again = round_trip(&place, document.to_string().as_bytes());
         assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{place:?}");
@@ -117,7 +117,7 @@ const FORMAT_11: &str = include_str!("../../fixtures/tree-format-11.json");
 #[test]
 fn format_11_documents_round_trip() {
     let documents = documents(FORMAT_11);
-    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_CLUSTER_TIME)), (3, 11));
+    assert_eq!(documents.len(), 3);
     for (kind, document) in documents {
         let again = round_trip(&kind, document.to_string().as_bytes());
         assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{kind:?}");
@@ -130,7 +130,7 @@ const FORMAT_12: &str = include_str!("../../fixtures/tree-format-12.json");
 #[test]
 fn format_12_documents_round_trip() {
     let documents = documents(FORMAT_12);
-    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_VERIFIED_LOGS)), (3, 12));
+    assert_eq!(documents.len(), 3);
     for (kind, document) in documents {
         let again = round_trip(&kind, document.to_string().as_bytes());
         assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{kind:?}");
@@ -143,7 +143,7 @@ const FORMAT_13: &str = include_str!("../../fixtures/tree-format-13.json");
 #[test]
 fn format_13_documents_round_trip() {
     let documents = documents(FORMAT_13);
-    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_RECOVERY_EVIDENCE)), (1, 13));
+    assert_eq!(documents.len(), 1);
     let (kind, document) = &documents[0];
     let again = round_trip(kind, document.to_string().as_bytes());
     assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), *document);
@@ -160,7 +160,7 @@ const FORMAT_13_LIMITS: &str = include_str!("../../fixtures/tree-format-13-limit
 #[test]
 fn limits_and_operator_policies_round_trip() {
     let documents = documents(FORMAT_13_LIMITS);
-    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_TENANT_LIMITS)), (2, 13));
+    assert_eq!(documents.len(), 2);
     for (kind, document) in documents {
         let again = round_trip(&kind, document.to_string().as_bytes());
         assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{kind:?}");
@@ -170,7 +170,7 @@ fn limits_and_operator_policies_round_trip() {
 #[test]
 fn paused_queue_round_trips() {
     let documents = documents(include_str!("../../fixtures/tree-format-13-paused.json"));
-    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_PAUSED_QUEUES)), (1, 13));
+    assert_eq!(documents.len(), 1);
     for (_, document) in documents {
         let definition = QueueDefinition::parse(document.to_string().as_bytes()).unwrap();
         assert!(definition.paused);

@@ -133,18 +133,6 @@ impl UserChange {
         }
     }
 
-    /// Whether the change stores a pattern that release 0.1.0 cannot compile.
-    #[must_use]
-    pub fn has_extended_pattern(&self) -> bool {
-        let (UserChange::SetPermissions(_, Some(permissions))
-        | UserChange::Grant(Grant { permissions, .. })) = self
-        else {
-            return false;
-        };
-        let mut compiled = patterns(permissions).into_iter().flat_map(|text| Pattern::new(text));
-        compiled.any(|pattern| pattern.is_extended())
-    }
-
     /// Whether the change deletes an administrator or removes its tag.
     #[must_use]
     pub fn removes_administrator(&self, present: Option<&Document>) -> bool {

@@ -133,6 +133,24 @@ impl Conditions {
         })
     }
 
+    /// A finding for each broker that has joined with a release that the others do not support.
+    pub fn too_old_lines(&self) -> impl Iterator<Item = String> {
+        self.registered.too_old.iter().map(|(broker, version)| {
+            format!(
+                "Broker {broker} runs version {version}, which is too old for the other brokers. \
+                 Stop it and upgrade it. Until then, no upgraded broker can start or rejoin."
+            )
+        })
+    }
+
+    /// Reminds of the last step of an upgrade. Waiting with it is intended, and no issue.
+    pub fn finalize_line(&self) -> Option<&'static str> {
+        self.registered.awaits_finalizing.then_some(
+            "The upgrade is not finalized, so a downgrade is still possible and the new features \
+             are off. To finish it, run `bellwether cluster finalize-upgrade`.",
+        )
+    }
+
     /// A warning for each part of a definitions file that was not imported.
     pub fn import_problem_lines(&self) -> impl Iterator<Item = String> {
         self.registered.import_problems.iter().map(|(problem, reporters)| {

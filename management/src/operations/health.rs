@@ -205,6 +205,7 @@ impl HealthView {
         all.extend(self.absent_brokers());
         let left_behind = self.conditions.registered.left_behind.iter();
         all.extend(left_behind.map(|id| issue(Critical, format!("Broker {id} {LEFT_BEHIND}."))));
+        all.extend(self.conditions.too_old_lines().map(|text| issue(Critical, text)));
         all.extend(on_brokers(Critical, |one| one.store_failed, FAILED_DISK));
         all.extend(degraded(Critical, |one| *one == DiskStalled));
         all.extend(degraded(Critical, |one| matches!(one, DiskFull { .. })));

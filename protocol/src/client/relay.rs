@@ -142,24 +142,9 @@ pub enum RelayRequest {
     AttachLink(RelayAttach, Option<ConsumerHistory>, u64),
     /// Like `Requeue`, but it also annotates the messages, and may reject them instead.
     Modify(RelayRequeue, Modification),
-    /// Says that a declaration is answered without some brokers. Only 0.1.7 sends it.
-    NoteSkipped {
-        /// The brokers that have not confirmed it.
-        brokers: Vec<BrokerId>,
-        /// It was committed at least this long ago.
-        age_ms: u64,
-    },
     /// Fails with `Stale` if the broker's cache lacks a binding. One of the default exchange stands
     /// for its queue.
     CheckBinding(Box<Binding>),
-    /// Fails with `Stale` if a recent declaration was answered without a broker. Only 0.1.7 sends
-    /// it, or receives it.
-    CheckSkipped {
-        /// The broker.
-        broker: BrokerId,
-        /// How long ago it last read the coordinator.
-        within_ms: u64,
-    },
     /// Says that a client was told of no stored offset, because its cursor is at offset 0. Answered
     /// with `Done`.
     ExpectReplay {

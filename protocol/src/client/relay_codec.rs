@@ -50,8 +50,6 @@ mod kind {
     pub(super) const ANNOUNCE_FENCE: u8 = 227;
     pub(super) const SET_FENCE: u8 = 228;
     pub(super) const FLUSH_OFFSETS: u8 = 229;
-    pub(super) const NOTE_SKIPPED: u8 = 233;
-    pub(super) const CHECK_SKIPPED: u8 = 234;
     pub(super) const EXPECT_REPLAY: u8 = 235;
     pub(super) const CHECK_BINDING: u8 = 237;
 }
@@ -81,12 +79,6 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
             put_variant(out, kind::DELETE, &[queue, if_unused, if_empty]);
         }
         RelayRequest::Read(attach, terms) => put_variant(out, kind::READ, &[attach, terms]),
-        RelayRequest::NoteSkipped { brokers, age_ms } => {
-            put_variant(out, kind::NOTE_SKIPPED, &[brokers, age_ms]);
-        }
-        RelayRequest::CheckSkipped { broker, within_ms } => {
-            put_variant(out, kind::CHECK_SKIPPED, &[broker, within_ms]);
-        }
         RelayRequest::ExpectReplay { queue, client, cursor } => {
             put_variant(out, kind::EXPECT_REPLAY, &[queue, client, cursor]);
         }
@@ -187,14 +179,6 @@ pub(super) fn take_relay_request(
             queue: items.next("RelayDelete.queue")?,
             if_unused: items.next("RelayDelete.if_unused")?,
             if_empty: items.next("RelayDelete.if_empty")?,
-        },
-        kind::NOTE_SKIPPED => RelayRequest::NoteSkipped {
-            brokers: items.next("NoteSkipped.brokers")?,
-            age_ms: items.next("NoteSkipped.age_ms")?,
-        },
-        kind::CHECK_SKIPPED => RelayRequest::CheckSkipped {
-            broker: items.next("CheckSkipped.broker")?,
-            within_ms: items.next("CheckSkipped.within_ms")?,
         },
         kind::EXPECT_REPLAY => RelayRequest::ExpectReplay {
             queue: items.next("ExpectReplay.queue")?,

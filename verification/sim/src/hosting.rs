@@ -10,12 +10,8 @@ use crate::disk::{Disk, Image, Write};
 use crate::process::{Process, STORE_FAILED};
 
 /// No broker is ever retired. Most count as live, so that a short `replace-after` applies.
-pub(crate) const MEMBERSHIP: Membership = Membership {
-    retired: Vec::new(),
-    is_majority_live: true,
-    has_older_brokers: false,
-    is_standalone: false,
-};
+pub(crate) const MEMBERSHIP: Membership =
+    Membership { retired: Vec::new(), is_majority_live: true, is_standalone: false };
 
 impl Process {
     /// Creates the state machine for a log that an earlier process may have held.

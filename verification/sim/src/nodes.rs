@@ -115,9 +115,6 @@ impl World {
             full_broker.set_free_space(disk.free_space());
             full_broker.choose_waves(self.seed);
             full_broker.racks = racks;
-            // The other histories stand for a cluster whose upgrade is not final.
-            full_broker.clock_records =
-                self.wall_clocks.is_some() || self.numbers.workload.is_stream;
             Running::FullBroker(Box::new(full_broker))
         } else {
             let began = self.schedule.began();

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
-use bellwether_coordinator::records::FEATURE_LEVEL_BALANCING;
 use bellwether_protocol::client::{LoadReport, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
@@ -82,11 +81,9 @@ impl Balancer {
         *gathered = Some(Instant::now());
     }
 
-    /// The live brokers that know the balancer's requests.
     pub(super) fn reporting_brokers(&self) -> Vec<BrokerIncarnation> {
         let live = self.catalog().members().into_values().flatten();
-        let able = live.filter(|record| record.feature_level >= FEATURE_LEVEL_BALANCING);
-        able.map(|record| record.incarnation).collect()
+        live.map(|record| record.incarnation).collect()
     }
 
     /// Asks another broker. `None` if it refuses or does not answer within `limit`.

@@ -44,10 +44,6 @@ impl TargetLookup for Catalog {
         self.is_complete()
     }
 
-    fn allows_addresses(&self) -> bool {
-        self.allows_topic_log_v2()
-    }
-
     fn saw_deletion(&self, queue: QueueId) -> bool {
         self.knows_deleted(queue)
     }

@@ -56,8 +56,7 @@ pub fn dead_letter_refused(
         for (count, route) in route(catalog, &source, &dead) {
             let run = DeadMessages { messages: dead.messages.split_to(count), ..dead.clone() };
             let DeadLetterRoute::To(queues) = route else { continue };
-            let needs_addresses =
-                queues.iter().copied().any(is_topic_log_id) && catalog.allows_topic_log_v2();
+            let needs_addresses = queues.iter().copied().any(is_topic_log_id);
             let address_of = |one| needs_addresses.then(|| address(&one)).flatten();
             refused.extend(with_deaths(&source, &run, time_ms).into_iter().map(|messages| {
                 Refused {

@@ -66,10 +66,6 @@ impl TargetLookup for FakeCatalog {
         true
     }
 
-    fn allows_addresses(&self) -> bool {
-        true
-    }
-
     fn saw_deletion(&self, queue: QueueId) -> bool {
         self.deleted.contains(&queue)
     }

@@ -34,8 +34,6 @@ const MISSING_QUEUES_MAX: usize = 1 << 17;
 pub trait TargetLookup: LeaderLookup {
     /// Whether the catalog knows every queue, apart from those just declared.
     fn has_all_queues(&self) -> bool;
-    /// Whether every broker can read the addresses in a topic log.
-    fn allows_addresses(&self) -> bool;
 
     /// Whether the catalog has seen the deletion of a queue that it lacks.
     fn saw_deletion(&self, queue: QueueId) -> bool;
@@ -89,10 +87,8 @@ impl Transfers {
         lookup: &dyn TargetLookup,
         request: TransferRequest,
     ) -> Result<Vec<Dispatch>, String> {
-        let mut batches = build_batches(&request, |queue| lookup.move_target(queue))?;
-        if lookup.allows_addresses() {
-            batches = batches.into_iter().flat_map(with_addresses).collect();
-        }
+        let batches = build_batches(&request, |queue| lookup.move_target(queue))?;
+        let batches: Vec<_> = batches.into_iter().flat_map(with_addresses).collect();
         let (mut result, source) = (request.result(Vec::new()), request.source.queue);
         let producer = match request.parts.iter().any(|part| part.is_move()) {
             true => ProducerName::of_moved(source),

@@ -7,9 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellwether_coordinator::records::{
-    BrokerRecord, FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_VERIFIED_LOGS,
-};
+use bellwether_coordinator::records::BrokerRecord;
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Seq};
 use bellwether_protocol::peer::{DelayComparison, PeerDelay, PeerFrame, StallReport};
 use bellwether_replication::RoundTrips;
@@ -50,10 +48,8 @@ struct State {
     observer: Observer,
     stalls: StallWatch,
     judge: Judge,
-    /// The other live brokers that know probes. An older one would close the connection.
+    /// The other live brokers .
     peers: Vec<BrokerIncarnation>,
-    /// Those of them that also know stall reports and retry floors.
-    stall_report_peers: Vec<BrokerIncarnation>,
     other_is_slow: bool,
     own_sync_us: u32,
     /// Data has arrived from a peer since [`Probes::take_has_heard_peer`].
@@ -122,7 +118,6 @@ impl Probes {
         let mut state = self.state();
         state.other_is_slow = false;
         state.peers.clear();
-        state.stall_report_peers.clear();
         let mut watched = Vec::new();
         let mut distant = Vec::new();
         for peer in peers {
@@ -131,13 +126,8 @@ impl Probes {
             }
             let is_slow = peer.slow.is_some();
             state.other_is_slow |= is_slow;
-            if peer.feature_level >= FEATURE_LEVEL_CLUSTER_TIME {
-                state.peers.push(peer.incarnation);
-                watched.push(WatchedPeer { incarnation: peer.incarnation, is_slow });
-            }
-            if peer.feature_level >= FEATURE_LEVEL_VERIFIED_LOGS {
-                state.stall_report_peers.push(peer.incarnation);
-            }
+            state.peers.push(peer.incarnation);
+            watched.push(WatchedPeer { incarnation: peer.incarnation, is_slow });
         }
         state.stalls.set_peers(&watched);
         state.observer.set_distant_peers(&distant);
@@ -254,7 +244,7 @@ impl Probes {
 
     fn stall_report(&self, peer: BrokerIncarnation) -> Option<StallReport> {
         let state = self.state();
-        state.stall_report_peers.contains(&peer).then(|| state.stalls.report(Instant::now(), peer))
+        state.peers.contains(&peer).then(|| state.stalls.report(Instant::now(), peer))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

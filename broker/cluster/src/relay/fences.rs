@@ -120,14 +120,11 @@ impl Relay {
                     Ok(other) => return Err(retry::unexpected_response(&other)),
                     Err(error) => error,
                 };
-            match error.code {
-                ErrorCode::InUse if races < RACES_MAX => races += 1,
-                // The leader is older than 0.1.6.
-                ErrorCode::MalformedFrame => break,
-                _ => return Err(error),
+            if error.code != ErrorCode::InUse || races >= RACES_MAX {
+                return Err(error);
             }
+            races += 1;
         }
-        self.last_publishing_id(host, queue, name).await
     }
 
     /// A new fence that only the brokers that have answered know. One that was silent may still

@@ -49,27 +49,6 @@ impl Relay {
         self.freshness().report_to(now(), peer, role, is_registered)
     }
 
-    /// Answers [`RelayRequest::CheckSkipped`].
-    ///
-    /// # Errors
-    /// A declaration of the last `within` may have been answered without `broker`.
-    pub fn check_not_skipped(&self, broker: BrokerId, within: Duration) -> Result<(), ErrorBody> {
-        if !self.freshness().is_ahead_of(now(), broker, within) {
-            return Ok(());
-        }
-        let text = format!("a declaration was answered without broker {broker}");
-        Err(ErrorBody::not_done(ErrorCode::Stale, text))
-    }
-
-    /// Handles [`RelayRequest::NoteSkipped`]. The hold begins before the declaration is answered.
-    pub fn note_skipped(&self, catalog: &Catalog, brokers: &[BrokerId]) {
-        if brokers.contains(&catalog.me()) {
-            let mut freshness = self.freshness();
-            freshness.on_skipped(now());
-            catalog.routing_gate().open_until(freshness.routes_until());
-        }
-    }
-
     /// The brokers that run without a registration, and send their clients away.
     #[must_use]
     pub fn peers_left_behind(&self) -> Vec<BrokerId> {
@@ -110,12 +89,9 @@ impl Relay {
             Effect::AskPeer(peer) => {
                 let Some(from) = self.freshness().identity() else { return };
                 let request = RelayRequest::CheckPeer { from, role: self.freshness().role() };
-                match self.call_peer(peer, request, SILENT_PEER_WAIT).await {
-                    Some((peer, Ok(Response::PeerReport(report)))) => {
-                        self.freshness().on_report(now(), peer, asked_at, report);
-                    }
-                    Some((peer, _)) => self.ask_older_peer(peer, catalog).await,
-                    None => {}
+                let answer = self.call_peer(peer, request, SILENT_PEER_WAIT).await;
+                if let Some((peer, Ok(Response::PeerReport(report)))) = answer {
+                    self.freshness().on_report(now(), peer, asked_at, report);
                 }
             }
             Effect::CatchUpPeer(peer) => {
@@ -125,42 +101,6 @@ impl Relay {
                 }
             }
         }
-    }
-
-    /// Asks a peer that does not know [`RelayRequest::CheckPeer`].
-    async fn ask_older_peer(&self, peer: BrokerIncarnation, catalog: &Catalog) {
-        let Some(away) = self.freshness().away_for(now()) else { return };
-        // A connection that hangs counts as current for a part of the session timeout.
-        let within_ms = (away + catalog.session_timeout()).as_millis() as u64;
-        let request = RelayRequest::CheckSkipped { broker: catalog.me(), within_ms };
-        let has_skipped = match self.call_peer(peer, request, SILENT_PEER_WAIT).await {
-            Some((_, Ok(_))) => false,
-            Some((_, Err(error))) if error.code == ErrorCode::Stale => true,
-            // A peer of 0.1.6 records no skips, but needs the coordinator for 2 s before one. A
-            // connection that hangs has used up that time before this broker counts as away.
-            Some((_, Err(_))) => {
-                let was_hanging = away < GAP && catalog.is_stuck_reading();
-                let time = if was_hanging { Duration::ZERO } else { GAP - TICK };
-                if !self.reaches_coordinator_for(peer, time).await {
-                    return;
-                }
-                true
-            }
-            None => return,
-        };
-        self.freshness().on_older_answer(now(), has_skipped);
-    }
-
-    /// Whether `peer` reaches the coordinator both now and after `time`.
-    async fn reaches_coordinator_for(&self, peer: BrokerIncarnation, time: Duration) -> bool {
-        for delay in [Duration::ZERO, time] {
-            sleep(delay).await;
-            let answer = self.call_peer(peer, RelayRequest::CatchUp, SILENT_PEER_WAIT).await;
-            if !matches!(answer, Some((_, Ok(_)))) {
-                return false;
-            }
-        }
-        true
     }
 
     /// Returns who answered, and the answer. A broker without the coordinator does not learn that a

@@ -4,9 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_coordinator::records::{
-    FEATURE_LEVEL_AMQP, FEATURE_LEVEL_AMQP10, FEATURE_LEVEL_REQUEUE_CAUSES,
-};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::VirtualHost;
@@ -50,14 +47,11 @@ pub(super) trait ClusterView: Send + Sync {
     /// A counter that changes whenever a leadership or an ISR does.
     fn versions(&self) -> watch::Receiver<u64>;
 
-    /// The other live brokers that accept relay connections.
+    /// The other live brokers.
     fn other_brokers(&self) -> Vec<BrokerIncarnation>;
 
-    /// Whether the broker accepts `Requeue`, `Close` and a prefetch of 0.
-    fn knows_requeue_causes(&self, broker: BrokerIncarnation) -> bool;
-
-    /// Whether the broker supports message credit and selectors. `None` if it is not known yet.
-    fn knows_credit(&self, broker: BrokerIncarnation) -> Option<bool>;
+    /// Whether the broker is registered.
+    fn is_live(&self, broker: BrokerIncarnation) -> bool;
 
     /// A counter that changes whenever a queue's options do.
     fn definitions_version(&self) -> u64;
@@ -110,19 +104,12 @@ impl ClusterView for Catalog {
     }
 
     fn other_brokers(&self) -> Vec<BrokerIncarnation> {
-        let live = self.live_brokers();
-        let capable = live.iter().filter(|record| record.feature_level >= FEATURE_LEVEL_AMQP);
-        capable.map(|record| record.incarnation).filter(|other| other.broker != self.me()).collect()
+        let live = self.live_brokers().into_iter().map(|record| record.incarnation);
+        live.filter(|other| other.broker != self.me()).collect()
     }
 
-    fn knows_requeue_causes(&self, broker: BrokerIncarnation) -> bool {
-        let record = self.live_brokers().into_iter().find(|record| record.incarnation == broker);
-        record.is_some_and(|record| record.feature_level >= FEATURE_LEVEL_REQUEUE_CAUSES)
-    }
-
-    fn knows_credit(&self, broker: BrokerIncarnation) -> Option<bool> {
-        let record = self.live_brokers().into_iter().find(|record| record.incarnation == broker);
-        record.map(|record| record.feature_level >= FEATURE_LEVEL_AMQP10)
+    fn is_live(&self, broker: BrokerIncarnation) -> bool {
+        self.live_brokers().iter().any(|record| record.incarnation == broker)
     }
 
     fn definitions_version(&self) -> u64 {

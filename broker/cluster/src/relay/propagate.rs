@@ -67,7 +67,7 @@ impl Relay {
             Some(format!("broker {}: {reason}", peer.broker))
         };
         let registered = self.inner.leaders.cluster.other_brokers();
-        let others = self.freshness().begin(declaration, registered);
+        let others = self.freshness().peers_to_await(registered);
         let missed =
             Vec::from_iter(join_all(others.into_iter().map(wait)).await.into_iter().flatten());
         if !missed.is_empty()

@@ -81,7 +81,7 @@ impl Relay {
                 if connection.call(request.clone()).await.is_ok() {
                     return true;
                 }
-                let is_live = self.inner.leaders.cluster.knows_requeue_causes(broker);
+                let is_live = self.inner.leaders.cluster.is_live(broker);
                 match connection.closure() {
                     Some(Closure::Refused | Closure::Replaced(_)) => return true,
                     _ if !is_live => return false,

@@ -24,7 +24,7 @@ mod wire;
 
 use std::sync::Arc;
 
-use bellwether_coordinator::records::{FEATURE_LEVEL_VERIFIED_LOGS, QueueState};
+use bellwether_coordinator::records::QueueState;
 use bellwether_journal::disk::Disk;
 use bellwether_protocol::client::{RemnantChunk, RemnantRequest, SalvageReport, SalvageRequest};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -199,17 +199,6 @@ impl Salvager {
         let mut brokers: Vec<_> =
             live.iter().copied().filter(|it| has_replica(it.broker)).collect();
         brokers.sort_unstable();
-        let members = catalog.members();
-        for BrokerIncarnation { broker, .. } in &brokers {
-            let record = members.get(broker).and_then(Option::as_ref);
-            if record.is_some_and(|record| record.feature_level < FEATURE_LEVEL_VERIFIED_LOGS) {
-                let text = format!(
-                    "broker {broker} runs a release that cannot read its replica for a salvage; \
-                     upgrade it, or stop it to salvage without that replica"
-                );
-                return Err(ErrorBody::not_done(ErrorCode::UnsupportedVersion, text));
-            }
-        }
         Ok(brokers)
     }
 

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bellwether_coordinator::records::FEATURE_LEVEL_VERIFIED_LOGS;
 use bellwether_protocol::client::stats::{
     HISTORY_STEP_MS, HistoryPoint, HostReport, ReportRequest, StatsRequest, StatsResponse,
 };
@@ -19,9 +18,6 @@ use super::history::add;
 use super::queue_days::joined;
 use super::{Statistics, now_ms};
 use crate::auth::Rights;
-
-/// Older brokers keep no day of history.
-const FEATURE_LEVEL_DAY_HISTORY: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 
 /// How long after the full minute the brokers are asked: halfway between two of their samples.
 const DELAY_MS: u64 = HISTORY_STEP_MS / 2;
@@ -67,7 +63,10 @@ impl Statistics {
         };
         let recorded = self.queue_days.lock().of(record.summary.id);
         let Some(leader) = record.summary.leader else { return Ok(recorded) };
-        match self.ask_if_supported(leader, ReportRequest::QueueDay(record.summary.id)).await {
+        match self
+            .ask(leader, StatsRequest::Report(ReportRequest::QueueDay(record.summary.id)))
+            .await
+        {
             Some(StatsResponse::DayHistory(points)) => Ok(joined(recorded, &points)),
             _ => Ok(recorded),
         }
@@ -142,21 +141,9 @@ impl Statistics {
     }
 
     async fn histories_of(&self, id: BrokerId, request: ReportRequest) -> Option<Vec<HostReport>> {
-        match self.ask_if_supported(id, request).await? {
+        match self.ask(id, StatsRequest::Report(request)).await? {
             StatsResponse::HistoryReport(hosts) => Some(hosts),
             _ => None,
         }
-    }
-
-    async fn ask_if_supported(
-        &self,
-        id: BrokerId,
-        request: ReportRequest,
-    ) -> Option<StatsResponse> {
-        let record = self.sources.catalog.members().remove(&id)??;
-        if record.feature_level < FEATURE_LEVEL_DAY_HISTORY {
-            return None;
-        }
-        self.ask(id, StatsRequest::Report(request)).await
     }
 }

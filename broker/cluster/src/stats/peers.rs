@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_AMQP};
+use bellwether_coordinator::records::BrokerRecord;
 use bellwether_protocol::client::stats::{ReportRequest, StatsRequest, StatsResponse};
 use bellwether_protocol::client::{Request, Response};
 use bellwether_protocol::error::ErrorCode;
@@ -54,10 +54,9 @@ impl Peers {
         &self.relay
     }
 
-    /// The live incarnation of a broker, unless it is too old to report.
+    /// The live incarnation of a broker.
     pub fn reporting(&self, id: BrokerId) -> Option<BrokerIncarnation> {
-        let record: Arc<BrokerRecord> = self.catalog.members().remove(&id)??;
-        (record.feature_level >= FEATURE_LEVEL_AMQP).then_some(record.incarnation)
+        Some(self.catalog.members().remove(&id)??.incarnation)
     }
 
     pub async fn ask(

@@ -1,7 +1,6 @@
 //! Fills [`QueueDays`](super::queue_days::QueueDays): each minute from the leaders, and at a start
 //! from the other brokers' records.
 
-use bellwether_coordinator::records::FEATURE_LEVEL_RECOVERY_EVIDENCE;
 use bellwether_protocol::client::stats::{ReportRequest, StatsRequest, StatsResponse};
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use futures::future::join_all;
@@ -9,9 +8,6 @@ use futures::future::join_all;
 use super::Statistics;
 use super::day_history::KEYS_MAX;
 use super::queue_days::Histories;
-
-/// Older brokers keep a queue's history only while they lead it.
-const FEATURE_LEVEL_QUEUE_DAYS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
 impl Statistics {
     pub(super) async fn record_queue_minutes(&self, at_ms: u64) {
@@ -56,12 +52,8 @@ impl Statistics {
         record.is_some_and(|record| record.declared.owner.is_none())
     }
 
-    /// Empty if the broker is dead, silent or too old.
+    /// Empty if the broker is dead or silent.
     async fn queue_histories_of(&self, id: BrokerId, request: ReportRequest) -> Histories {
-        let record = self.sources.catalog.members().remove(&id).flatten();
-        if record.is_none_or(|record| record.feature_level < FEATURE_LEVEL_QUEUE_DAYS) {
-            return Vec::new();
-        }
         match self.ask(id, StatsRequest::Report(request)).await {
             Some(StatsResponse::QueueHistories(queues)) => queues,
             _ => Vec::new(),

@@ -4,7 +4,6 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bellwether_coordinator::records::FEATURE_LEVEL_RECOVERY_EVIDENCE;
 use bellwether_protocol::client::stats::{ReportRequest, StatsRequest, StatsResponse};
 use bellwether_protocol::client::{LoginData, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -13,9 +12,6 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::Statistics;
-
-/// Older brokers keep their sessions to themselves.
-const FEATURE_LEVEL_UI_SESSIONS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
 /// Longer than for a report, because the other broker may have to ask an identity provider.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,8 +36,7 @@ impl Statistics {
         broker: BrokerId,
         question: String,
     ) -> Result<Option<Bytes>, String> {
-        let record = self.sources.catalog.members().remove(&broker).flatten();
-        let Some(record) = record.filter(|it| it.feature_level >= FEATURE_LEVEL_UI_SESSIONS) else {
+        let Some(record) = self.sources.catalog.members().remove(&broker).flatten() else {
             return Ok(None);
         };
         let request = StatsRequest::Report(ReportRequest::UiSession(question.into()));

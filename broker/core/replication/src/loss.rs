@@ -46,12 +46,9 @@ impl Replica {
             proposal.history.inherited_messages = self.inherited_messages(epoch);
             proposal.history.unverified_epoch = Some(epoch);
         }
-        if !self.membership.has_older_brokers {
-            proposal.history.first_unverified_epoch.get_or_insert(epoch);
-        }
-        // A sole survivor may reuse offsets without knowing it (G24). A leader of release 0.1.4
-        // would mistake that fence for the taint of a loss that shows later.
-        let is_fenced = clearance == Clearance::SoleSurvivor && !self.membership.has_older_brokers;
+        proposal.history.first_unverified_epoch.get_or_insert(epoch);
+        // A sole survivor may reuse offsets without knowing it (G24).
+        let is_fenced = clearance == Clearance::SoleSurvivor;
         if loss.is_short() || is_fenced {
             proposal.history.record_forced_epoch(self.forced((epoch, self.log.end), by, loss));
         }

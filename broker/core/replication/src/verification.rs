@@ -36,8 +36,6 @@ pub struct Membership {
     pub retired: Vec<BrokerId>,
     /// Whether more brokers are live than absent.
     pub is_majority_live: bool,
-    /// Whether a broker of release 0.1.4 or earlier may take part.
-    pub has_older_brokers: bool,
     /// Whether the queue's state is on the same disk as its only log, and can revert with it.
     pub is_standalone: bool,
 }

@@ -55,8 +55,6 @@ pub struct Freshness {
     hold: Option<Hold>,
     /// Since when the cache has followed the coordinator without a break.
     current_since: Option<Instant>,
-    /// The last tick at which it has, outside a hold.
-    current_at: Instant,
     /// The last incarnation under which it has.
     identity: Option<BrokerIncarnation>,
     /// While this broker is left behind, when a serving peer last answered.
@@ -122,7 +120,6 @@ impl Freshness {
             is_isolated: false,
             hold: None,
             current_since: None,
-            current_at: now,
             identity: None,
             left_behind: None,
             peers: Peers::default(),
@@ -204,29 +201,6 @@ impl Freshness {
         }
     }
 
-    /// For how long this broker has known that it lacks the coordinator. An older peer gives no
-    /// report, and is asked meanwhile whether its declarations go on without this broker.
-    #[must_use]
-    pub fn away_for(&self, now: Instant) -> Option<Duration> {
-        let is_away = self.seen.session == SessionState::Disconnected || self.left_behind.is_some();
-        is_away.then(|| now.saturating_duration_since(self.current_at))
-    }
-
-    /// An older peer has answered that question. `has_skipped` implies that it reaches the
-    /// coordinator. Its declarations do not wait for the end of this broker's session.
-    pub fn on_older_answer(&mut self, now: Instant, has_skipped: bool) {
-        if self.left_behind.is_some() || has_skipped && self.away_for(now).is_some() {
-            self.left_behind = Some(now);
-        }
-    }
-
-    /// A peer of 0.1.7 is about to answer a declaration without this broker.
-    pub fn on_skipped(&mut self, now: Instant) {
-        if self.hold.is_none() {
-            self.begin_hold(now, HOLD_MAX - TICK);
-        }
-    }
-
     /// Answers the request of `peer`, which says that it has `role`.
     pub fn report_to(
         &mut self,
@@ -245,24 +219,10 @@ impl Freshness {
         }
     }
 
-    /// Whether `peer` may lack a declaration of the last `within`. A broker of 0.1.7 then holds its
-    /// publishes until it reaches the coordinator, so this is `false` during an outage.
+    /// The peers for which a new declaration waits.
     #[must_use]
-    pub fn is_ahead_of(&self, now: Instant, peer: BrokerId, within: Duration) -> bool {
-        let is_ahead = match self.seen.peers.iter().find(|life| life.broker == peer) {
-            Some(life) => self.peers.was_skipped(*life) || self.peers.awaited().contains(life),
-            None => self.peers.has_declared_within(now, within),
-        };
-        is_ahead && self.current_since.is_some()
-    }
-
-    /// Begins `declaration`, and returns the peers for which it waits.
-    pub fn begin(
-        &mut self,
-        declaration: Declaration,
-        registered: Vec<BrokerIncarnation>,
-    ) -> Vec<BrokerIncarnation> {
-        self.peers.begin(declaration, registered)
+    pub fn peers_to_await(&self, registered: Vec<BrokerIncarnation>) -> Vec<BrokerIncarnation> {
+        self.peers.with_unregistered(registered)
     }
 
     /// Whether `declaration` goes on waiting for `peer`, which has not confirmed it.
@@ -331,9 +291,6 @@ impl Freshness {
         if is_current {
             self.current_since.get_or_insert(now);
             self.left_behind = None;
-        }
-        if is_current && self.hold.is_none() {
-            self.current_at = now;
         }
         if let Some(answered_at) = &mut self.left_behind
             && has_stalled

@@ -34,8 +34,7 @@ impl Client {
     /// Opens a reply queue on this broker. The caller must attach to it.
     pub async fn open_reply_queue(&self) -> Result<QueueId, Exception> {
         self.replies_since.get_or_init(|| self.service.catalog.incarnation());
-        let queue =
-            self.service.topology.new_reply_queue_id(&self.host).await.map_err(exception)?;
+        let queue = self.service.topology.new_reply_queue_id(&self.host).await;
         let shards = &self.service.shards;
         shards.send(shards.shard_of(queue), ShardInput::OpenReplyQueue { queue }).await;
         Ok(queue)

@@ -134,7 +134,7 @@ impl Service {
     /// The address that takes a message to the subscribers of its permitted `CC` and `BCC` keys.
     pub fn address_for_keys(&self, route: &Route, keys: &[RoutingKey]) -> Option<Address> {
         let is_needed = !keys.is_empty() && route.queues.iter().copied().any(is_topic_log_id);
-        if !is_needed || !self.catalog.allows_topic_log_v2() {
+        if !is_needed {
             return None;
         }
         Some(Address { topic: None, extra_keys: keys.iter().map(ToString::to_string).collect() })

@@ -377,11 +377,7 @@ impl Service {
         if !catalog.virtual_host_exists(host) || catalog.is_being_deleted(host) {
             return Err(Exception::new(ReplyCode::NotAllowed, format!("vhost {host} not found")));
         }
-        declarations
-            .features()
-            .allow_amqp()
-            .await
-            .map_err(|error| Exception::new(ReplyCode::NotAllowed, error.message))
+        Ok(())
     }
 
     /// Makes a broker that is stopping wait for a connection, until the token is dropped.

@@ -51,7 +51,7 @@ pub fn admit(
     let value = read_value(&parameter.value)?;
     let mut terms = LinkTerms {
         uses_own_host: uses_own_host(catalog, host, parameter, &value),
-        is_confined: is_confined(catalog, rights, parameter),
+        is_confined: is_confined(rights, parameter),
         copy_id: None,
     };
     let link = match parameter.component {
@@ -80,7 +80,6 @@ pub fn admit(
     }
     if let Kind::Shovel(shovel) = &link.kind
         && shovel::is_one_time_copy(shovel)
-        && catalog.supports_link_terms()
     {
         terms.copy_id = Some(rand::random());
     }
@@ -111,12 +110,10 @@ fn uses_own_host(catalog: &Catalog, host: &VirtualHost, put: &Parameter, value: 
     put.uses_own_host.unwrap_or(!reads_root)
 }
 
-/// Release 0.1.3 would give a confined link full access, so during an upgrade the caller owns it.
-fn is_confined(catalog: &Catalog, rights: &Rights, put: &Parameter) -> bool {
+fn is_confined(rights: &Rights, put: &Parameter) -> bool {
     put.is_confined
         && put.owner.is_none()
         && rights.require_administrator("import a link without an owner").is_ok()
-        && catalog.supports_link_terms()
 }
 
 /// A source queue may be a stream in which the shovel has stored no position yet. Unless its start

@@ -67,10 +67,6 @@ fn content(
     let imported = importer.import_sparkplug(message, || service.catalog.escapes_sparkplug())?;
     let body = message.payload.clone();
     let Imported { routing_key, headers, properties, address } = imported;
-    if address.is_some() && !service.catalog.allows_topic_log_v2() {
-        let text = "a topic may have 255 bytes until the cluster's upgrade is finished";
-        return Err(Reason::TopicNameInvalid.because(text));
-    }
     Ok(Content { exchange: exchange.clone(), routing_key, headers, properties, body, address })
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bellwether_admission::Admission;
 use bellwether_cluster::stats::ConsumerOutline;
-use bellwether_coordinator::records::FEATURE_LEVEL_AMQP;
 use bellwether_protocol::client::{AttachConsumerWith, ConsumerHistory, ConsumerTerms, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, ProducerHandle, QueueId, RequestId};
@@ -50,7 +49,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         name: ProducerName,
         queue: &QueueName,
     ) -> Result<Response, ErrorBody> {
-        self.service.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, "importing messages")?;
         let key = RoutingKey::new(queue).expect("a queue name is a valid routing key");
         let attached = self.attach_producer(producer, Some(name), false)?;
         self.publisher.import_into(producer, key);
@@ -187,11 +185,6 @@ async fn attach(
     };
     if let Err(refusal) = admission.use_queue(id, &queue) {
         return outlet.fail_attach(refusal.into());
-    }
-    if let Err(error) =
-        service.declarations.features().allow_terms(terms, SHARD_REPLY_TIMEOUT).await
-    {
-        return outlet.fail_attach(error);
     }
     outlet.set_queue(id);
     let shard = service.shards.shard_of(id);

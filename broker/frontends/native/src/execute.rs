@@ -160,7 +160,7 @@ async fn dispatch(
         Request::Retire { broker } => {
             declarations.drain(broker, Some(Drain::Copies), true).await.map(done)
         }
-        Request::FinalizeUpgrade => declarations.features().finalize_upgrade().await,
+        Request::FinalizeUpgrade => declarations.finalize_upgrade().await,
         Request::ClearTaint { queue, epoch } => {
             declarations.clear_taint(host, &queue, epoch, rights.user_name()).await.map(done)
         }

@@ -22,7 +22,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                         full; retry shortly, or use another broker";
             return Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text));
         }
-        let queue = self.service.topology.new_reply_queue_id(&self.host).await?;
+        let queue = self.service.topology.new_reply_queue_id(&self.host).await;
         let shard = self.service.shards.shard_of(queue);
         self.service.shards.send(shard, ShardInput::OpenReplyQueue { queue }).await;
         self.reply_queues.insert(queue);

@@ -169,9 +169,6 @@ impl Handshake {
         let host = VirtualHost::new(host).map_err(|error| Error::new(code, error.to_string()))?;
         let admitted = self.arrival.admit(authenticated, host, None).await;
         let admitted = admitted.map_err(|refusal| refused(code, refusal))?;
-        let service = Arc::clone(&self.arrival.service);
-        let allowed = service.declarations.features().allow_stream_protocol().await;
-        allowed.map_err(|error| Error::new(Code::PRECONDITION_FAILED, error.message))?;
         self.admitted = Some(admitted);
         Ok(Answer::Properties(self.directory.own_properties()))
     }

@@ -29,21 +29,20 @@ pub(super) fn new_ledger(service: &Service) -> Arc<Ledger> {
     Ledger::new(memory / 2, disk / DISK_DIVISOR)
 }
 
-/// Puts this broker's limits into the state, and switches to the newest rules once all brokers
-/// know them.
+/// Puts this broker's limits into the state, and switches to the newest rules.
 pub(super) async fn apply(hub: &Hub) -> Result<(), ErrorBody> {
     let commits: Vec<_> = due_commands(hub).iter().map(|it| hub.commands.ask(it)).collect();
     try_join_all(commits).await.map(drop)
 }
 
-/// Switches to the newest rules that all brokers know. Unlike [`apply`], it leaves the steward's
+/// Switches to the newest rules. Unlike [`apply`], it leaves the steward's
 /// limits in a log that already uses the disk.
 pub(super) async fn upgrade(hub: &Hub) -> Result<(), ErrorBody> {
     let uses_disk = hub.machine().uses_disk();
-    if !uses_disk && hub.service.catalog.allows_topic_log_v2() {
+    if !uses_disk {
         apply(hub).await?;
         quota::apply(hub).await?;
-    } else if uses_disk && are_third_rules_due(hub) {
+    } else if are_third_rules_due(hub) {
         hub.commands.ask(&Command::UseRules3).await?;
     }
     Ok(())
@@ -87,25 +86,21 @@ fn due_commands(hub: &Hub) -> Vec<Command> {
     };
     let mut commands = Vec::new();
     let uses_disk = hub.machine().uses_disk();
-    if uses_disk || catalog.allows_topic_log_v2() {
-        let totals = hub.machine().totals();
-        let memory = without_loss(hub.default_memory_limit(), totals.bytes_max, totals.bytes);
-        limits.state_bytes = settings.state_bytes_max.min(memory);
-        let bytes_max = match settings.disk_bytes_max {
-            0 => {
-                let current = if uses_disk { totals.disk_bytes_max } else { u64::MAX };
-                without_loss(hub.account.ledger.default_disk_limit, current, totals.disk_bytes)
-            }
-            set => set,
-        };
-        if totals.disk_bytes_max != bytes_max {
-            commands.push(Command::UseDisk(bytes_max));
+    let totals = hub.machine().totals();
+    let memory = without_loss(hub.default_memory_limit(), totals.bytes_max, totals.bytes);
+    limits.state_bytes = settings.state_bytes_max.min(memory);
+    let bytes_max = match settings.disk_bytes_max {
+        0 => {
+            let current = if uses_disk { totals.disk_bytes_max } else { u64::MAX };
+            without_loss(hub.account.ledger.default_disk_limit, current, totals.disk_bytes)
         }
-        if are_third_rules_due(hub) {
-            commands.push(Command::UseRules3);
-        }
-    } else {
-        limits = in_memory(limits);
+        set => set,
+    };
+    if totals.disk_bytes_max != bytes_max {
+        commands.push(Command::UseDisk(bytes_max));
+    }
+    if are_third_rules_due(hub) {
+        commands.push(Command::UseRules3);
     }
     if let Some(cap) = catalog.operator_cap(hub.queue) {
         // A session must hold one message to deliver it.
@@ -120,8 +115,7 @@ fn due_commands(hub: &Hub) -> Vec<Command> {
 }
 
 fn are_third_rules_due(hub: &Hub) -> bool {
-    let rules = hub.machine().rules();
-    rules < Rules::V3 && hub.service.catalog.allows_topic_log_v3()
+    hub.machine().rules() < Rules::V3
 }
 
 /// The limits for messages that wait in memory. They have lower defaults than those on disk.

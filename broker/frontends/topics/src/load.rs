@@ -24,8 +24,7 @@ pub(super) enum Until {
 
 /// The machine of the newest snapshot, or an empty one. `end` is a recent end of the log.
 pub(super) async fn newest_state(hub: &Hub, end: u64, until: Until) -> Result<Machine, ErrorBody> {
-    // A leader of release 0.1.3 cannot say whether it has trimmed a record, but its log is short.
-    let mut span = if hub.service.catalog.allows_topic_log_v2() { FIRST_SPAN } else { end };
+    let mut span = FIRST_SPAN;
     let loader = loop {
         if span >= end {
             break search(hub, StreamPosition::First, end, until).await?;

@@ -28,8 +28,6 @@ struct Conditions {
     users_version: u64,
     limits: SessionLimits,
     expiry_max_ms: Option<u64>,
-    allows_second_rules: bool,
-    allows_third_rules: bool,
 }
 
 pub(super) async fn run(hubs: Arc<Hubs>) {
@@ -96,8 +94,6 @@ impl Conditions {
             users_version: catalog.users_version(),
             limits: catalog.broker_config().protocols.sessions,
             expiry_max_ms: offline::expiry_max_ms(service),
-            allows_second_rules: catalog.allows_topic_log_v2(),
-            allows_third_rules: catalog.allows_topic_log_v3(),
         }
     }
 }

@@ -70,8 +70,8 @@ pub(super) async fn remove(
         return Ok(found);
     }
     if !hub.machine().uses_disk() {
-        let text = "older brokers cannot delete sessions by age; finish the upgrade first";
-        return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
+        // The first rules lack the command, and the hub is about to switch from them.
+        return Err(unavailable());
     }
     let command = Command::RemoveOffline(wanted);
     let mut removed = 0;

@@ -5,7 +5,6 @@
 //! working.
 
 use bellwether_amqp::routing_arguments;
-use bellwether_coordinator::records::FEATURE_LEVEL_EXACT_BINDINGS;
 use bellwether_protocol::client::Binding;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::names::QueueKind;
@@ -14,17 +13,6 @@ use super::Catalog;
 use super::tree::Tree;
 
 impl Catalog {
-    /// What an AMQP bind stores. That is a legacy binding while an older broker may have to unbind
-    /// it.
-    #[must_use]
-    pub fn binding_to_store(&self, host: &VirtualHost, binding: Binding) -> Binding {
-        if binding.arguments.is_empty() || self.has_exact_bindings() {
-            return binding;
-        }
-        let tree = self.tree();
-        if is_ephemeral(&tree, host, &binding) { binding } else { as_legacy(&tree, host, &binding) }
-    }
-
     /// What an AMQP unbind removes besides `binding` itself:
     ///
     /// - The legacy binding that a bind with these arguments has left behind.
@@ -50,11 +38,6 @@ impl Catalog {
         let first = alike.next()?;
         let is_meant = alike.next().is_none() && as_legacy(&tree, host, first) == *binding;
         is_meant.then(|| first.clone())
-    }
-
-    /// Whether every broker, present or future, keeps all arguments and reads an exchange's pages.
-    pub(crate) fn has_exact_bindings(&self) -> bool {
-        self.is_finalized_at(FEATURE_LEVEL_EXACT_BINDINGS)
     }
 }
 

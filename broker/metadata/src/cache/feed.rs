@@ -4,11 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bellwether_coordinator::records::{
-    BrokerRecord, FEATURE_LEVEL, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_AMQP10,
-    FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_FORGET_SOURCES, FEATURE_LEVEL_RECOVERY_EVIDENCE,
-    FEATURE_LEVEL_REQUEUE_CAUSES, QueueDefinition, QueueState,
-};
+use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL, QueueDefinition, QueueState};
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_replication::Membership;
 use bellwether_shard::names::QueueKind;
@@ -123,7 +119,6 @@ impl Feed {
     /// [`Feed::send_queue_events`] for any states that were read earlier.
     pub async fn send_live_brokers(&self, shared: &Shared) {
         let live = Arc::new(live_brokers(&shared.tree(), self.has_sent_all_queues));
-        shared.keyed_records.store(live.keyed_records, Ordering::Release);
         shared.peers.brokers(&live);
         for shard in 0..shared.shards.shards() {
             shared.shards.send(shard, ShardInput::Brokers(Arc::clone(&live))).await;
@@ -156,17 +151,11 @@ fn live_brokers(tree: &Tree, has_all_queues: bool) -> LiveBrokers {
         retired: retired.collect(),
         // The absent brokers are known only once every queue has been read.
         is_majority_live: has_all_queues && tree.brokers.len() > tree.absent().len(),
-        has_older_brokers: !tree.format.guarantees(FEATURE_LEVEL_RECOVERY_EVIDENCE, &brokers),
         is_standalone: tree.is_standalone,
     };
     LiveBrokers {
-        keyed_records: tree.format.guarantees(FEATURE_LEVEL_AMQP, &brokers),
-        consumer_records: tree.format.guarantees(FEATURE_LEVEL_REQUEUE_CAUSES, &brokers),
-        clock_records: (tree.format.current() > 0)
-            .then(|| tree.format.guarantees(FEATURE_LEVEL_CLUSTER_TIME, &brokers)),
-        annotate_records: tree.format.guarantees(FEATURE_LEVEL_AMQP10, &brokers),
-        source_records: tree.format.guarantees(FEATURE_LEVEL_FORGET_SOURCES, &brokers),
-        is_finalized: tree.format.guarantees(FEATURE_LEVEL, &brokers),
+        is_loaded: tree.format.current() > 0,
+        is_finalized: tree.is_finalized(),
         brokers,
         membership,
         racks: tree.racks.clone(),

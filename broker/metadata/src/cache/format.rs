@@ -1,10 +1,12 @@
 //! The cached cluster format, and what it guarantees about the cluster's members.
 //!
-//! A raised format keeps older brokers from joining, but one may have joined just before, and watch
-//! events are not ordered across directories. The cache therefore relies on a format only once it
-//! has listed the live brokers after reading it.
+//! A raised format keeps brokers of the previous release from joining, but one may have joined just
+//! before, and watch events are not ordered across directories. The cache therefore relies on a
+//! format only once it has listed the live brokers after reading it.
 
-use bellwether_coordinator::records::{BrokerRecord, format_of};
+use bellwether_coordinator::records::FORMAT;
+
+use super::tree::Tree;
 
 /// The format in `/cluster`. It is 0 while that record is unread or missing.
 #[derive(Debug, Default)]
@@ -30,10 +32,11 @@ impl ClusterFormat {
     pub fn brokers_listed(&mut self) {
         self.listed = self.current;
     }
+}
 
-    /// Whether all current and future members support the feature level.
-    pub fn guarantees(&self, feature_level: u32, live: &[BrokerRecord]) -> bool {
-        self.listed >= format_of(feature_level)
-            && live.iter().all(|record| record.feature_level >= feature_level)
+impl Tree {
+    /// Whether all present and future members have every feature of this release.
+    pub fn is_finalized(&self) -> bool {
+        self.format.listed >= FORMAT && self.brokers.values().all(|record| record.is_upgraded())
     }
 }

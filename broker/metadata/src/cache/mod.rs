@@ -106,8 +106,6 @@ struct Shared {
     commands: mpsc::Sender<Command>,
     /// The reloadable configuration, which holds the declaration quotas.
     settings: watch::Receiver<Arc<BrokerConfig>>,
-    /// See [`Catalog::allows_keyed_records`].
-    keyed_records: AtomicBool,
     topic_subscribers: OnceLock<Weak<dyn topic_logs::TopicSubscribers>>,
     deletes: Arc<dyn OwnDeletes>,
 }
@@ -162,7 +160,6 @@ impl Catalog {
             reread: Notify::new(),
             commands,
             settings,
-            keyed_records: AtomicBool::new(false),
             topic_subscribers: OnceLock::new(),
             deletes,
             config,

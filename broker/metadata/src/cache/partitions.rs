@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use bellwether_coordinator::records::{ExchangeRecord, FEATURE_LEVEL_PARTITIONS};
+use bellwether_coordinator::records::ExchangeRecord;
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use bellwether_protocol::partitions::{
@@ -17,12 +17,6 @@ use super::Catalog;
 use super::tree::Tree;
 
 impl Catalog {
-    /// Whether every broker, present or future, knows group members and stored offsets.
-    #[must_use]
-    pub fn supports_partitions(&self) -> bool {
-        self.is_finalized_at(FEATURE_LEVEL_PARTITIONS)
-    }
-
     /// The exchange with its partitions, if it has any or was declared for them.
     #[must_use]
     pub fn partitioned_stream(

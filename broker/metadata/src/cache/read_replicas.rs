@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_FOLLOWER_READS};
+use bellwether_coordinator::records::BrokerRecord;
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_shard::names::QueueKind;
 
@@ -25,14 +25,12 @@ impl Catalog {
         let tree = self.shared.tree();
         let (_, state, _) = tree.queue(stream).filter(|_| QueueKind::of(stream).is_stream())?;
         let leader = state.leader.map(|leader| leader.broker);
-        let is_older =
-            |record: &Arc<BrokerRecord>| record.feature_level < FEATURE_LEVEL_FOLLOWER_READS;
-        if leader == Some(me) || leader.and_then(|id| tree.broker_by_id(id)).is_some_and(is_older) {
+        if leader == Some(me) {
             return None;
         }
         let is_usable = |id: &BrokerId| {
             let record = tree.broker_by_id(*id).filter(|_| Some(*id) != leader);
-            record.is_some_and(|record| !is_older(record) && record.slow.is_none())
+            record.is_some_and(|record| record.slow.is_none())
         };
         let mut followers: Vec<_> =
             state.isr.iter().map(|member| member.broker).filter(is_usable).collect();

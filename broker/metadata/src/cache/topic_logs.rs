@@ -4,10 +4,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bellwether_coordinator::records::{
-    BrokerRecord, FEATURE_LEVEL_RECOVERY_EVIDENCE, FEATURE_LEVEL_TOPIC_RULES_3,
-    FEATURE_LEVEL_VERIFIED_LOGS,
-};
+use bellwether_coordinator::records::BrokerRecord;
 use bellwether_protocol::delayed_exchange::delay_queue_of;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::hidden_headers::asks_to_retain;
@@ -109,39 +106,17 @@ impl Catalog {
             || matches!(tree.leader(queue), Leadership::Led(it) if is_full(it.incarnation.broker))
     }
 
-    /// Whether every broker that may read a topic log knows the second version of its rules and
-    /// its wrapped messages.
-    pub fn allows_topic_log_v2(&self) -> bool {
-        self.guarantees(FEATURE_LEVEL_VERIFIED_LOGS)
-    }
-
-    /// Whether every present and future broker knows the third version of the topic log's rules.
-    pub fn allows_topic_log_v3(&self) -> bool {
-        self.guarantees(FEATURE_LEVEL_TOPIC_RULES_3)
-    }
-
-    /// Whether every present and future broker has this feature level.
-    pub(crate) fn guarantees(&self, feature_level: u32) -> bool {
-        let tree = self.shared.tree();
-        let live = Vec::from_iter(tree.brokers.values().map(|record| BrokerRecord::clone(record)));
-        tree.format.guarantees(feature_level, &live)
-    }
-
     /// The queue in which scheduled messages wait for topic subscribers, once it has been created.
     ///
     /// # Errors
     /// The leader of that queue might route its messages to the bound queues a second time.
     pub fn subscriber_delay_queue(&self, host: &VirtualHost) -> Result<Option<QueueId>, ErrorBody> {
         let exchange = exchange_name();
-        let remedy = if !self.guarantees(FEATURE_LEVEL_RECOVERY_EVIDENCE) {
-            "upgrade all brokers and run `bellwether cluster finalize-upgrade`"
-        } else if !self.delays_for_subscribers(host, &exchange) {
-            "use the x-delay header, because amq.topic was declared as a delayed exchange"
-        } else {
+        if self.delays_for_subscribers(host, &exchange) {
             return Ok(delay_queue_of(&exchange).and_then(|name| self.queue_named(host, &name)));
-        };
-        let text =
-            format!("a scheduled message cannot wait for MQTT or STOMP subscribers; {remedy}");
+        }
+        let text = "a scheduled message cannot wait for MQTT or STOMP subscribers; use the x-delay \
+                    header, because amq.topic was declared as a delayed exchange";
         Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
     }
 

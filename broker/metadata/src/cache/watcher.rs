@@ -191,13 +191,6 @@ impl Watcher {
                 Some(PathKind::Deleted(id)) if self.shared.tree().tombstones.contains_key(&id) => {
                     self.pending.postpone(path, Instant::now());
                 }
-                // Until the upgrade is final, a bind may come from a broker that announces nothing.
-                Some(PathKind::Bindings(id, _))
-                    if !QueueKind::of(id).is_ephemeral()
-                        && !self.shared.keyed_records.load(Ordering::Acquire) =>
-                {
-                    self.pending.add(path, Instant::now());
-                }
                 _ => self.pending.changed(path, Instant::now()),
             },
         }
@@ -560,7 +553,7 @@ async fn sleep_until(at: Option<tokio::time::Instant>) {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_MOVES, FORMAT};
+    use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL, FORMAT};
 
     use super::*;
     use crate::test_support::{TestBroker, incarnation_of, record, register_with};
@@ -609,13 +602,12 @@ mod tests {
         let ((_asks, commands), (tells, mut events)) = (mpsc::channel(1), mpsc::channel(1));
         let mut watcher = Watcher::new(Arc::clone(&world.catalog.shared), commands);
         watcher.catch_up(&world.session, &mut events).await.unwrap();
-        let older =
-            BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(incarnation_of(2)) };
+        let older = BrokerRecord { feature_level: FEATURE_LEVEL - 1, ..record(incarnation_of(2)) };
         register_with(&*world.session, older).await;
         world.set_format(FORMAT).await;
         tells.try_send(SessionEvent::Changed(paths::cluster())).unwrap();
         watcher.catch_up(&world.session, &mut events).await.unwrap();
         assert_eq!(world.catalog.live_brokers().len(), 2);
-        assert!(!world.catalog.allows_keyed_records());
+        assert!(!world.catalog.is_finalized());
     }
 }

@@ -23,10 +23,9 @@ impl MetadataCopy {
     pub(super) async fn add_session(
         &self,
         session: &dyn Coordinator,
-        head: &Head,
         generation: Generation,
     ) -> Result<(), RebuildError> {
-        if !head.has_histories() || self.state().is_standalone {
+        if self.state().is_standalone {
             return Ok(());
         }
         let own = (self.me.broker, self.position().unwrap_or_default().stamp);

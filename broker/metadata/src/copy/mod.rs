@@ -2,7 +2,7 @@
 //! `cluster rebuild` restores it. [`bellwether_coordinator::rebuild`] describes the whole.
 //!
 //! `counted` adds the broker's own writes, `reader` adds everybody else's, and `saver` moves both
-//! to the `file`. The copy starts once the cluster's format keeps older brokers out.
+//! to the `file`.
 //!
 //! *Invariant:* no coordinator request waits for the disk, except a process's first registration
 //! (`history`) and a standalone broker's `withdrawals`.
@@ -127,12 +127,9 @@ impl MetadataCopy {
         self.changed.notify_one();
     }
 
-    /// Starts to count writes in a tree that was judged current, if its format allows that. Returns
-    /// `false` if `head` has changed meanwhile.
+    /// Starts to count writes in a tree that was judged current. Returns `false` if `head` has
+    /// changed meanwhile.
     pub async fn join(&self, session: &dyn Coordinator, head: &Head) -> Result<bool, RebuildError> {
-        if !head.has_copies() {
-            return Ok(true);
-        }
         let Some((joined, stamp)) = head.join(session, self.me.broker).await? else {
             return Ok(false);
         };
@@ -146,7 +143,7 @@ impl MetadataCopy {
         });
         session.require(paths::stamp(number, self.me.broker), Version(stamp.0));
         self.generation.get_or_init(|| joined);
-        self.add_session(session, head, joined).await?;
+        self.add_session(session, joined).await?;
         Ok(true)
     }
 

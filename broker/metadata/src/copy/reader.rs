@@ -50,7 +50,8 @@ pub(super) async fn follow(
     copy: &MetadataCopy,
     session: &Arc<dyn Coordinator>,
 ) -> Result<(), RebuildError> {
-    let Some(generation) = await_generation(copy, &**session).await? else { return Ok(()) };
+    // The broker has joined the tree before it registered.
+    let Some(generation) = copy.generation().map(|it| it.number) else { return Ok(()) };
     let roots = listing::copied().into_iter().map(|(root, _)| root);
     let watched = Vec::from_iter(roots.chain([paths::outdated()]));
     let mut events = session.watch(&watched).await?;
@@ -82,22 +83,6 @@ pub(super) async fn follow(
             return Ok(());
         }
     }
-}
-
-/// Waits until the upgrade is finalized. `None` if the session ends or the head changes first.
-async fn await_generation(
-    copy: &MetadataCopy,
-    session: &dyn Coordinator,
-) -> Result<Option<u64>, RebuildError> {
-    if copy.generation().is_none() {
-        let mut events = session.watch(&[paths::cluster()]).await?;
-        let mut head = Head::read(session).await?;
-        while !head.has_copies() && events.recv().await.is_some() {
-            head = Head::read(session).await?;
-        }
-        copy.join(session, &head).await?;
-    }
-    Ok(copy.generation().map(|generation| generation.number))
 }
 
 async fn read(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Connector, Write};
 use bellwether_coordinator::embedded::{Embedded, EmbeddedConfig};
-use bellwether_coordinator::records::{ClusterRecord, FEATURE_LEVEL_REBUILD, FORMAT, format_of};
+use bellwether_coordinator::records::{ClusterRecord, FORMAT};
 use bellwether_coordinator::users::UserRecord;
 use bellwether_journal::disk::crash::CrashDisk;
 use bellwether_protocol::ids::{BrokerId, ClusterId, StoreId};
@@ -158,7 +158,7 @@ fn without_a_key_a_user_is_stored_without_its_verifier() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn copy_starts_with_the_finalized_upgrade_and_then_follows_every_write() {
+async fn copy_follows_every_write() {
     let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
     let disk = CrashDisk::default();
     let copy = open(&disk, None);
@@ -166,33 +166,23 @@ async fn copy_starts_with_the_finalized_upgrade_and_then_follows_every_write() {
     let other = inner.connect().await.unwrap();
     let inner: Arc<dyn Connector> = Arc::new(inner);
     let own = Counted { inner, copy: Arc::clone(&copy) }.connect().await.unwrap();
-    let record = |format| {
-        ClusterRecord { cluster: ClusterId(Uuid::nil()), format, unknown: Default::default() }
-            .to_bytes()
+    let record = ClusterRecord {
+        cluster: ClusterId(Uuid::nil()),
+        format: FORMAT,
+        unknown: Default::default(),
     };
-    let copies = format_of(FEATURE_LEVEL_REBUILD);
     let create = |path, bytes| vec![Write::Create { path, bytes, ephemeral: false }];
-    own.write(create(paths::cluster(), record(copies - 1))).await.unwrap();
+    own.write(create(paths::cluster(), record.to_bytes())).await.unwrap();
+    assert!(copy.join(&*own, &Head::read(&*own).await.unwrap()).await.unwrap());
     let mut following = std::pin::pin!(reader::follow(&copy, &own));
     let mut a_second_later = async || {
         assert!(tokio::time::timeout(Duration::from_secs(1), &mut following).await.is_err());
         open_file(&disk.image(0)).copy().clone()
     };
-    assert_eq!((a_second_later().await.position, disk.used()), (None, 0));
-
-    let finalize =
-        Write::Set { path: paths::cluster(), bytes: record(copies), version: Version(0) };
-    other.write(vec![finalize]).await.unwrap();
-    assert!(a_second_later().await.get("/cluster").is_some());
-    // Release 0.1.3 can read the copy until the next upgrade is finalized.
-    let formats =
-        || FILE_NAMES.map(|name| disk.content(name).get(FORMAT_OFFSET).copied()).into_iter().max();
-    assert_eq!(formats(), Some(Some(1)));
-    let finalize =
-        Write::Set { path: paths::cluster(), bytes: record(FORMAT), version: Version(1) };
-    other.write(vec![finalize]).await.unwrap();
-    assert!(a_second_later().await.history.is_some());
-    assert_eq!(formats(), Some(Some(2)));
+    let first = a_second_later().await;
+    assert!(first.get("/cluster").is_some() && first.history.is_some());
+    let formats = FILE_NAMES.map(|name| disk.content(name).get(FORMAT_OFFSET).copied());
+    assert_eq!(formats.into_iter().max(), Some(Some(2)));
     other.write(create(paths::settings(), "{}".into())).await.unwrap();
     let followed = a_second_later().await;
     assert!(followed.get("/config").is_some());

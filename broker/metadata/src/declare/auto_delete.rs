@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{Coordinator, Document, Path, Version, Write};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{FEATURE_LEVEL_POLICIES, QueueDefinition};
+use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::client::Lifetime;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
@@ -55,20 +55,6 @@ fn parse(document: &Document) -> Result<QueueDefinition, ErrorBody> {
 }
 
 impl Declarations {
-    /// Ensures that all brokers support these options. An older leader would never delete the
-    /// queue.
-    pub(crate) async fn allow_lifetime(
-        &self,
-        lifetime: Lifetime,
-        deadline: Instant,
-    ) -> Result<(), ErrorBody> {
-        if lifetime == Lifetime::default() {
-            return Ok(());
-        }
-        let what = "expiring and auto-delete queues";
-        self.features.require_level(FEATURE_LEVEL_POLICIES, what, deadline).await
-    }
-
     /// Records a redeclare of an expiring or auto-delete queue. It counts as use and blocks any
     /// delete decided earlier. Returns `false` if the queue was just deleted.
     pub(crate) async fn record_redeclare(

@@ -185,9 +185,8 @@ impl Declarations {
         let found = self.read_exchange(&path, change.deadline).await?;
         let (record, version) = found.ok_or_else(|| no_such_exchange(change.host, name))?;
         let is_bound = record.bindings.contains(&change.stored);
-        let has_pages = record.pages.is_some() || self.catalog.has_exact_bindings();
         // A binding to itself stays in the document, which the write changes as its source anyway.
-        if has_pages && !is_bound && *name != change.binding.exchange {
+        if !is_bound && *name != change.binding.exchange {
             return self.read_exchange_page(path, (record, version), change).await;
         }
         let tree = self.catalog.tree();
@@ -296,9 +295,7 @@ impl Declarations {
     ) -> Option<DestinationState> {
         let none = QueueBindings::default();
         let stored = tree.queue_bindings(id).unwrap_or(&none);
-        // Release 0.1.0 reads only page 0, so pages need the same guarantee as keyed records.
-        let may_add_page = self.catalog.allows_keyed_records()
-            && (!QueueKind::of(id).is_ephemeral() || self.has_spare_paths(tree));
+        let may_add_page = !QueueKind::of(id).is_ephemeral() || self.has_spare_paths(tree);
         choose_page((id, stored), (&change.stored, change.wanted), may_add_page)
     }
 

@@ -15,9 +15,7 @@ use bellwether_coordinator::coordinator::{
     Conflict, Coordinator, Document, Path, ReadError, Version, WRITE_BYTES_MAX, Write,
 };
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{
-    self, BINDINGS_BYTES_MAX, ExchangeRecord, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_REQUEUE_CAUSES,
-};
+use bellwether_coordinator::records::{self, BINDINGS_BYTES_MAX, ExchangeRecord};
 use bellwether_protocol::client::{Binding, Destination};
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -177,8 +175,7 @@ impl Declarations {
         }
         let is_guarded = is_own_source || end.is_guarded_by(&change.binding.exchange);
         if change.wanted {
-            let is_exact = !end.is_ephemeral && self.catalog.has_exact_bindings();
-            end.document.push(change.stored.clone(), is_exact);
+            end.document.push(change.stored.clone(), !end.is_ephemeral);
         } else {
             end.document.retain(|other| *other != change.stored);
         }
@@ -200,16 +197,13 @@ impl Declarations {
         Ok(is_done)
     }
 
-    /// Checks the feature level and the quotas for a new binding.
+    /// Checks the quotas for a new binding.
     async fn admit_binding(
         &self,
         change: &mut BindingChange<'_>,
         end: &DestinationState,
     ) -> Result<(), ErrorBody> {
         let (destination, deadline) = (&change.binding.destination, change.deadline);
-        if let Some((level, what)) = feature_level(change.binding) {
-            self.features.require_level(level, what, deadline).await?;
-        }
         self.check_binding_quota(destination, end.count)?;
         if change.reservation.is_none() {
             change.reservation = Some(self.reserve_quota(ObjectKind::Binding, deadline).await?);
@@ -336,19 +330,6 @@ fn source_write(
     }
     source.used |= source.options.auto_delete;
     Write::Set { path, bytes: source.to_bytes(), version }
-}
-
-/// The feature level that a binding needs, with the feature's name.
-pub fn feature_level(binding: &Binding) -> Option<(u32, &'static str)> {
-    match &binding.destination {
-        Destination::Queue(_) => None,
-        Destination::Exchange(name) if *name == binding.exchange => {
-            Some((FEATURE_LEVEL_REQUEUE_CAUSES, "binding an exchange to itself"))
-        }
-        Destination::Exchange(_) => {
-            Some((FEATURE_LEVEL_EXCHANGES, "exchange-to-exchange bindings"))
-        }
-    }
 }
 
 /// Rejects a binding of the default exchange.

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use bellwether_coordinator::coordinator::{Conflict, Coordinator};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_GROUP_ID, FEATURE_LEVEL_SCHEDULES,
-    FEATURE_LEVEL_STREAMS, FEATURE_LEVEL_TOPIC_LOGS, QueueDefinition, REPLICAS_MAX,
+    AmqpDeclaration, ExchangeRecord, QueueDefinition, REPLICAS_MAX,
 };
 use bellwether_protocol::client::{ExchangeOptions, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -20,7 +19,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::bind_locks::Turn;
-use super::exchanges::{exchange_feature_level, reject_default};
+use super::exchanges::{check_amqp_declaration, reject_default};
 use super::placement::definition;
 use super::queues::{RACES_MAX, check_options, checked_native, create, raced, reject_reserved};
 use super::virtual_host_deletion::HostAtStart;
@@ -85,16 +84,12 @@ impl Declarations {
         reject_default(name, "it always exists and cannot be declared")?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (path, at_start) = (&paths::exchange(host, name), self.host_at_start(host));
-        let needs = exchange_feature_level(name, &options, &amqp)?;
+        check_amqp_declaration(name, &options, &amqp)?;
         let record = ExchangeRecord { amqp: Some(amqp), ..ExchangeRecord::from(options) };
         for _ in 0..RACES_MAX {
             if let Some((options, amqp)) = self.catalog.find_exchange(host, name) {
                 return Ok((options, amqp, false));
             }
-            if let Some((level, what)) = needs {
-                self.features.require_level(level, what, deadline).await?;
-            }
-            self.features.require_amqp(deadline).await?;
             let _reservation = match self.reserve_quota(ObjectKind::Exchange, deadline).await {
                 Err(_) if self.catalog.find_exchange(host, name).is_some() => continue,
                 reserved => reserved?,
@@ -167,14 +162,6 @@ impl Declarations {
             }
             deduplication::check_new_queue(wanted.amqp.as_ref())?;
             streams::check_new_queue(wanted)?;
-            if topic_log::is_topic_log(name.as_str()) {
-                let what = "MQTT sessions and STOMP topics";
-                self.features.require_level(FEATURE_LEVEL_TOPIC_LOGS, what, deadline).await?;
-            }
-            if let Some((level, what)) = queue_feature_level(wanted.amqp.as_ref()) {
-                self.features.require_level(level, what, deadline).await?;
-            }
-            self.features.require_amqp(deadline).await?;
             // A virtual host has one topic log. It counts, but refusing it would lock out all MQTT
             // clients.
             let reserved = match topic_log::is_topic_log(wanted.name.as_str()) {
@@ -249,22 +236,6 @@ pub(super) fn checked_queue(
         (Some(_), None) => checked_amqp(options),
         (Some(_), Some(group_by)) => groups::checked(checked_amqp(options)?, group_by),
     }
-}
-
-/// The feature level that a queue's AMQP declaration needs beyond AMQP itself, with its name.
-pub(super) fn queue_feature_level(amqp: Option<&AmqpDeclaration>) -> Option<(u32, &'static str)> {
-    if deduplication::declared(amqp).is_some() {
-        return Some(deduplication::FEATURE);
-    }
-    if streams::is_stream(amqp) {
-        return Some((FEATURE_LEVEL_STREAMS, "streams"));
-    }
-    if groups::is_by_group_id(amqp) {
-        return Some((FEATURE_LEVEL_GROUP_ID, "message groups by group-id"));
-    }
-    let grouped = groups::group_by(amqp).map(|_| "message groups");
-    let what = grouped.or(is_delayed(amqp).then_some("delayed exchanges"))?;
-    Some((FEATURE_LEVEL_SCHEDULES, what))
 }
 
 /// Validates the options of an AMQP declaration. Limits above what this broker can represent are

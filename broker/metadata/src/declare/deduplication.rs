@@ -4,17 +4,12 @@
 use bellwether_amqp::options::{
     PolicySettings, Settings, deduplication_arguments, is_deduplication_argument, key,
 };
-use bellwether_coordinator::records::{
-    AmqpDeclaration, FEATURE_LEVEL_DEDUPLICATION, QueueDefinition,
-};
+use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::PolicyDetails;
 use bellwether_protocol::deduplication::Deduplication;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 
 use super::streams::is_stream;
-
-/// The feature level that deduplication needs, with its name.
-pub(super) const FEATURE: (u32, &str) = (FEATURE_LEVEL_DEDUPLICATION, "deduplication by key");
 
 /// Whether `found` was declared to deduplicate as `wanted` asks. For a queue of an earlier release
 /// that is always so, because its declaration must keep succeeding.
@@ -30,10 +25,6 @@ pub(super) fn has_arguments(amqp: Option<&AmqpDeclaration>) -> bool {
 
 pub(super) fn declared(amqp: Option<&AmqpDeclaration>) -> Option<Deduplication> {
     Settings::of_arguments(&amqp?.arguments).deduplication()
-}
-
-pub(super) fn is_enabled_by(policy: &PolicyDetails) -> bool {
-    PolicySettings::of(policy).settings.flag(key::DEDUPLICATION)
 }
 
 /// Validates the arguments of a queue that does not exist yet.

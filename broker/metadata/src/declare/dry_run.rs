@@ -1,8 +1,6 @@
 //! Dry runs of declarations: the checks of the real ones, against the cache and without a write.
 
-use bellwether_coordinator::records::{
-    AmqpDeclaration, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_POLICIES,
-};
+use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::client::{
     Binding, ExchangeOptions, Lifetime, Policy, QueueOptions, QuotaKind, QuotaUsage,
 };
@@ -31,16 +29,6 @@ impl Declarations {
         {
             return Err(ephemeral::held_exclusively(name, holder.queue));
         }
-        let levels = [
-            amqp.map(|_| FEATURE_LEVEL_AMQP),
-            create::queue_feature_level(amqp).map(|(level, _)| level),
-            options.single_active_consumer.then_some(FEATURE_LEVEL_EXCHANGES),
-            (options.lifetime != Lifetime::default()).then_some(FEATURE_LEVEL_POLICIES),
-            queue_limits::feature_level(&options).map(|(level, _)| level),
-        ];
-        if let Some(level) = levels.into_iter().flatten().max() {
-            self.catalog.check_live_feature_level(level, "queues with these options")?;
-        }
         self.plan(QueueId(Uuid::nil()), host, name, &options).map(drop)
     }
 
@@ -52,34 +40,23 @@ impl Declarations {
         amqp: Option<&AmqpDeclaration>,
     ) -> Result<(), ErrorBody> {
         exchanges::reject_default(name, "it always exists and cannot be declared")?;
-        if let Some(amqp) = amqp {
-            let needs = exchanges::exchange_feature_level(name, options, amqp)?;
-            let (level, what) = needs.unwrap_or((FEATURE_LEVEL_AMQP, "AMQP"));
-            return self.catalog.check_live_feature_level(level, what);
+        match amqp {
+            Some(amqp) => exchanges::check_amqp_declaration(name, options, amqp),
+            None => exchanges::check_options(name, options),
         }
-        exchanges::check_options(name, options)?;
-        if exchanges::needs_no_feature_level(options) {
-            return Ok(());
-        }
-        self.catalog
-            .check_live_feature_level(FEATURE_LEVEL_EXCHANGES, "exchanges with these options")
     }
 
     /// Checks a binding whose ends need not exist. Returns the limit on the bindings of one
     /// destination, with a usage of 0.
     pub fn dry_run_binding(&self, binding: &Binding) -> Result<QuotaUsage, ErrorBody> {
         bindings::check_ends(binding)?;
-        if let Some((level, what)) = bindings::feature_level(binding) {
-            self.catalog.check_live_feature_level(level, what)?;
-        }
         let most = self.catalog.quotas().bindings_per_queue_max as u64;
         Ok(QuotaUsage { of: QuotaKind::BindingsOfQueue, used: 0, most })
     }
 
     /// Checks a policy.
     pub fn dry_run_policy(&self, policy: Policy) -> Result<(), ErrorBody> {
-        policies::checked(policy)?;
-        self.catalog.check_live_feature_level(FEATURE_LEVEL_POLICIES, "policies")
+        policies::checked(policy).map(drop)
     }
 }
 
@@ -93,32 +70,15 @@ mod tests {
     use crate::test_support::*;
 
     #[tokio::test]
-    async fn a_dry_run_refuses_what_an_older_broker_does_not_support() {
+    async fn a_dry_run_declares_nothing() {
         let broker = TestBroker::new().await;
-        let exchange = ExchangeName::new("e").unwrap();
-        let results = |declarations: &Declarations| {
-            [
-                declarations.dry_run_queue(
-                    &host(),
-                    &queue("q"),
-                    options(1),
-                    Some(&AmqpDeclaration::default()),
-                ),
-                declarations.dry_run_exchange(
-                    &exchange,
-                    &ExchangeKind::Direct.into(),
-                    Some(&AmqpDeclaration::default()),
-                ),
-            ]
-            .map(|result| result.map_err(|error| error.code))
-        };
-        assert_eq!(results(&broker.declarations), [Ok(()); 2]);
+        let (exchange, amqp) = (ExchangeName::new("e").unwrap(), AmqpDeclaration::default());
+        let declarations = &broker.declarations;
+        declarations.dry_run_queue(&host(), &queue("q"), options(1), Some(&amqp)).unwrap();
+        declarations
+            .dry_run_exchange(&exchange, &ExchangeKind::Direct.into(), Some(&amqp))
+            .unwrap();
         assert!(broker.catalog.find_queue(&host(), &queue("q")).is_none());
-        let older =
-            BrokerRecord { feature_level: FEATURE_LEVEL_POLICIES, ..record(incarnation_of(2)) };
-        register_with(&*broker.session, older).await;
-        let refused =
-            |_: &crate::Catalog| results(&broker.declarations) == [Err(ErrorCode::NotAllowed); 2];
-        broker.until("both are refused", refused).await;
+        assert!(broker.catalog.find_exchange(&host(), &exchange).is_none());
     }
 }

@@ -10,10 +10,7 @@ use bellwether_coordinator::coordinator::{
     Conflict, Coordinator, Path, Version, Write, WriteError,
 };
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{
-    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_HASH_EXCHANGES,
-    FEATURE_LEVEL_LINKS, FEATURE_LEVEL_SCHEDULES,
-};
+use bellwether_coordinator::records::{AmqpDeclaration, ExchangeRecord};
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
@@ -95,10 +92,6 @@ impl Declarations {
             if let Some((record, _)) = found {
                 self.catalog.refresh_paths(vec![path], deadline).await;
                 return check_same_options(name, &record, options);
-            }
-            if !needs_no_feature_level(options) {
-                let what = "exchanges of this kind or with these options";
-                self.features.require_level(FEATURE_LEVEL_EXCHANGES, what, deadline).await?;
             }
             if reservation.is_none() {
                 reservation = Some(self.reserve_quota(ObjectKind::Exchange, deadline).await?);
@@ -410,34 +403,19 @@ impl Declarations {
     }
 }
 
-/// The feature level that an AMQP declaration needs beyond AMQP itself, with the feature's name.
-///
-/// # Errors
-/// It describes an invalid hash, delayed or deduplicating exchange.
-pub(super) fn exchange_feature_level(
+/// Refuses an AMQP declaration of an invalid hash, delayed or deduplicating exchange.
+pub(super) fn check_amqp_declaration(
     name: &ExchangeName,
     options: &ExchangeOptions,
     amqp: &AmqpDeclaration,
-) -> Result<Option<(u32, &'static str)>, ErrorBody> {
-    let hash = bellwether_amqp::hash_exchange(options.kind, &amqp.arguments)
+) -> Result<(), ErrorBody> {
+    bellwether_amqp::hash_exchange(options.kind, &amqp.arguments)
         .map_err(|error| ErrorBody::not_done(ErrorCode::InvalidOption, error.to_string()))?;
-    if !super::delay_queues::cache_arguments(amqp)?.is_empty() {
+    let deduplicates = !super::delay_queues::cache_arguments(amqp)?.is_empty();
+    if deduplicates || is_delayed(Some(amqp)) {
         super::delay_queues::checked_name(name)?;
-        return Ok(Some(super::deduplication::FEATURE));
     }
-    if is_delayed(Some(amqp)) {
-        super::delay_queues::checked_name(name)?;
-        return Ok(Some((FEATURE_LEVEL_SCHEDULES, "delayed exchanges")));
-    }
-    if bellwether_amqp::downstream_of(&amqp.arguments).is_some() {
-        return Ok(Some((FEATURE_LEVEL_LINKS, "federation")));
-    }
-    Ok(hash.map(|_| (FEATURE_LEVEL_HASH_EXCHANGES, "hash exchanges")))
-}
-
-/// Whether every broker version supports these options.
-pub(super) fn needs_no_feature_level(options: &ExchangeOptions) -> bool {
-    options.is_plain() && matches!(options.kind, ExchangeKind::Direct | ExchangeKind::Fanout)
+    Ok(())
 }
 
 pub(super) fn check_options(

@@ -16,12 +16,6 @@ pub(super) fn group_by(amqp: Option<&AmqpDeclaration>) -> Option<&Value> {
     amqp?.arguments.get(GROUP_BY_ARGUMENT)
 }
 
-/// Release 0.1.4 would serve such a queue without its groups (G14).
-pub(super) fn is_by_group_id(amqp: Option<&AmqpDeclaration>) -> bool {
-    let text = group_by(amqp).and_then(Value::as_str);
-    text.is_some_and(|text| text.parse() == Ok(GroupBy::GroupId))
-}
-
 /// Validates the options of a grouped queue, and returns those to store.
 pub(super) fn checked(options: QueueOptions, group_by: &Value) -> Result<QueueOptions, ErrorBody> {
     let invalid = |problem: String| {

@@ -20,7 +20,6 @@ mod empty_hosts;
 mod ephemeral;
 mod ephemeral_space;
 pub(super) mod exchanges;
-pub(super) mod features;
 pub(super) mod groups;
 pub(super) mod parameters;
 mod pause;
@@ -42,6 +41,7 @@ mod tenant_limits;
 mod tombstone_ack;
 pub(super) mod tombstones;
 mod unclean_election;
+mod upgrade;
 mod users;
 pub(super) mod virtual_host_deletion;
 mod virtual_hosts;
@@ -60,7 +60,6 @@ use bellwether_shard::telemetry::metrics::Counter;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::features::FeatureGates;
 use self::writes::Writer;
 use crate::cache::own_deletes::OwnDeletes;
 use crate::cache::{Catalog, CatalogConfig};
@@ -72,7 +71,6 @@ use crate::session::IncarnationSession;
 pub struct Declarations {
     catalog: Catalog,
     writer: Writer,
-    features: Arc<FeatureGates>,
     state: Arc<WriteState>,
 }
 
@@ -110,8 +108,7 @@ impl Declarations {
         let (catalog, watcher) =
             Catalog::new(config, settings, incarnations, shards, peers, deletes, verified);
         let writer = Writer::new(catalog.clone());
-        let features = Arc::new(FeatureGates::new(catalog.clone()));
-        let declarations = Declarations { catalog, writer, features, state };
+        let declarations = Declarations { catalog, writer, state };
         let keys = scram_keys::run(declarations.clone(), passwords);
         let Declarations { catalog, state, .. } = declarations.clone();
         let run = async move {
@@ -129,12 +126,6 @@ impl Declarations {
     #[must_use]
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
-    }
-
-    /// The gates of the features that older brokers lack.
-    #[must_use]
-    pub fn features(&self) -> &FeatureGates {
-        &self.features
     }
 }
 

@@ -5,8 +5,7 @@ use std::cmp::Ordering;
 use bellwether_coordinator::coordinator::{Document, Path, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    FEATURE_LEVEL_LINK_TERMS, FEATURE_LEVEL_LINKS, LinkTerms, ParametersRecord, ShovelProgress,
-    StoredParameter,
+    LinkTerms, ParametersRecord, ShovelProgress, StoredParameter,
 };
 use bellwether_protocol::client::{Component, PutOutcome};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -22,9 +21,6 @@ use crate::cache::refresh::REQUEST_TIMEOUT;
 
 /// All parameters of a virtual host share one document, and ZooKeeper's limit is 1 MB.
 const DOCUMENT_BYTES_MAX: usize = 512 * 1024;
-
-const FEATURE: &str = "shovels and federation";
-const TERMS_FEATURE: &str = "an upstream URI without a virtual host, or a link without an owner";
 
 /// A change to one parameter. It has no `Debug`, because a value may hold passwords.
 pub enum ParameterChange {
@@ -68,17 +64,6 @@ impl Declarations {
     ) -> Result<PutOutcome, ErrorBody> {
         let at_start = self.host_at_start(host);
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let (level, feature) = match &change {
-            ParameterChange::Put { terms, .. } if !terms.is_default() => {
-                (FEATURE_LEVEL_LINK_TERMS, TERMS_FEATURE)
-            }
-            _ => (FEATURE_LEVEL_LINKS, FEATURE),
-        };
-        if dry_run {
-            self.catalog.check_live_feature_level(level, feature)?;
-        } else if matches!(change, ParameterChange::Put { .. }) {
-            self.features.require_level(level, feature, deadline).await?;
-        }
         let edit = Edit { component: component.name(), name, change, revision: rand::random() };
         let path = &paths::parameters(host);
         let to_write = |present: Option<&Document>| edit.to_write(path, present);

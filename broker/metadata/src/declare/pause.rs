@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{Coordinator, Write};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{FEATURE_LEVEL_PAUSED_QUEUES, QueueDefinition};
+use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::names::QueueKind;
@@ -23,12 +23,6 @@ impl Declarations {
     pub async fn set_paused(&self, queue: QueueId, paused: bool) -> Result<(), ErrorBody> {
         self.check_pausable(queue)?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        if paused {
-            // An older leader would go on delivering.
-            self.features
-                .require_level(FEATURE_LEVEL_PAUSED_QUEUES, "paused queues", deadline)
-                .await?;
-        }
         self.store_paused(queue, paused, deadline).await?;
         if self.catalog.try_refresh_paths(vec![paths::queue(queue)], deadline).await {
             return Ok(());

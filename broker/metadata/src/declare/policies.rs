@@ -6,7 +6,7 @@ use bellwether_amqp::options::{PolicySettings, key};
 use bellwether_coordinator::coordinator::{Coordinator, Document, Path, Write};
 use bellwether_coordinator::paths;
 pub use bellwether_coordinator::records::POLICIES_MAX;
-use bellwether_coordinator::records::{FEATURE_LEVEL_POLICIES, PoliciesRecord, RecordError};
+use bellwether_coordinator::records::{PoliciesRecord, RecordError};
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::{
     DeadLetters, Lifetime, Policy, PolicyDetails, PolicyOptions, PutOutcome, QueueLimits,
@@ -174,21 +174,6 @@ impl Declarations {
         let details = checked(details)?;
         let at_start = self.host_at_start(host);
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let is_extended = Pattern::new(&details.policy.pattern).is_ok_and(|it| it.is_extended());
-        if is_extended || details.apply_to.is_some() || details.source.is_some() {
-            self.features.allow_rabbitmq_metadata("RabbitMQ's policies", dry_run, deadline).await?;
-        } else if dry_run {
-            self.catalog.check_live_feature_level(FEATURE_LEVEL_POLICIES, "policies")?;
-        } else {
-            self.features.require_level(FEATURE_LEVEL_POLICIES, "policies", deadline).await?;
-        }
-        if deduplication::is_enabled_by(&details) {
-            let (level, what) = deduplication::FEATURE;
-            match dry_run {
-                true => self.catalog.check_live_feature_level(level, what)?,
-                false => self.features.require_level(level, what, deadline).await?,
-            }
-        }
         if !dry_run {
             let policy = &details.policy;
             info!(policy = %policy.name, virtual_host = %host, pattern = policy.pattern, "setting a policy");

@@ -1,11 +1,7 @@
 //! Queue limits (message TTL, delivery limit, maximum length, priorities, retries) and dead-
-//! lettering options: validation, comparison and feature-level checks.
+//! lettering options: validation and comparison.
 
 use bellwether_amqp::options::DEFAULT_DELIVERY_LIMIT;
-use bellwether_coordinator::records::{
-    FEATURE_LEVEL_DEAD_LETTERS, FEATURE_LEVEL_LENGTHS, FEATURE_LEVEL_LIMITS,
-    FEATURE_LEVEL_PRIORITIES,
-};
 use bellwether_protocol::client::{DeadLetters, Overflow, QueueLimits, QueueOptions, RetryDelays};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::POSITION_MAX;
@@ -13,19 +9,6 @@ use bellwether_protocol::message::{PRIORITY_MAX, TTL_MS_MAX};
 use tokio::time::Instant;
 
 use super::Declarations;
-
-impl Declarations {
-    /// Ensures that all current and future brokers support these limits. The queue's log will
-    /// contain records that older versions cannot read.
-    pub(crate) async fn allow_limits(
-        &self,
-        options: &QueueOptions,
-        deadline: Instant,
-    ) -> Result<(), ErrorBody> {
-        let Some((level, what)) = feature_level(options) else { return Ok(()) };
-        self.features.require_level(level, what, deadline).await
-    }
-}
 
 /// Whether a native declaration leaves the delivery limit to the default.
 pub(super) fn has_default_delivery_limit(options: &QueueOptions) -> bool {
@@ -38,36 +21,10 @@ pub(super) fn with_native_options(options: QueueOptions) -> Result<QueueOptions,
     Ok(QueueOptions { limits: stored(&options), ..options })
 }
 
-/// The limits that a declaration stores. They include the default delivery limit, which older
-/// brokers expect there.
+/// The limits that a declaration stores. They include the default delivery limit.
 pub(super) fn stored(options: &QueueOptions) -> QueueLimits {
     let default = has_default_delivery_limit(options).then_some(DEFAULT_DELIVERY_LIMIT);
     QueueLimits { delivery_limit: options.limits.delivery_limit.or(default), ..options.limits }
-}
-
-/// The feature level that the limits and dead-lettering options need, with the feature's name.
-pub(super) fn feature_level(options: &QueueOptions) -> Option<(u32, &'static str)> {
-    let QueueLimits {
-        message_ttl_ms,
-        delivery_limit,
-        max_length,
-        max_bytes,
-        overflow: _,
-        max_priority,
-        retries,
-    } = options.limits;
-    if max_priority.is_some() || retries.is_some() {
-        let what = "queues with priorities or delayed retries (max_priority, retries)";
-        return Some((FEATURE_LEVEL_PRIORITIES, what));
-    }
-    if options.dead_letters != DeadLetters::default() {
-        return Some((FEATURE_LEVEL_DEAD_LETTERS, "queues with a dead-letter exchange"));
-    }
-    if max_length.is_some() || max_bytes.is_some() {
-        return Some((FEATURE_LEVEL_LENGTHS, "queues with a length limit (max_length, max_bytes)"));
-    }
-    let has_limits = message_ttl_ms.is_some() || delivery_limit.is_some();
-    has_limits.then_some((FEATURE_LEVEL_LIMITS, "queues with limits"))
 }
 
 /// Validates the limits and dead-lettering options. Returns the normalized limits.

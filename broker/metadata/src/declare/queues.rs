@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bellwether_coordinator::coordinator::{Conflict, Coordinator, Path, ReadError, Version, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    FEATURE_LEVEL_EXCHANGES, NameRecord, QueueDefinition, QueueState, REPLICAS_MAX, UnknownFields,
+    NameRecord, QueueDefinition, QueueState, REPLICAS_MAX, UnknownFields,
 };
 use bellwether_protocol::client::{Lifetime, QueueOptions, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -89,12 +89,6 @@ impl Declarations {
                     None => continue,
                 }
             }
-            if options.single_active_consumer {
-                let what = "queues with a single active consumer";
-                self.features.require_level(FEATURE_LEVEL_EXCHANGES, what, deadline).await?;
-            }
-            self.allow_limits(options, deadline).await?;
-            self.allow_lifetime(options.lifetime, deadline).await?;
             if reservation.is_none() {
                 match self.reserve_queue(host, ObjectKind::Queue, deadline).await {
                     Ok(found) => reservation = Some(found),

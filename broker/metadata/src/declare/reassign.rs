@@ -5,9 +5,7 @@ use std::sync::Arc;
 use bellwether_coordinator::coordinator::{Coordinator, ReadError, Version, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::reassignment::{placement_of, reassign};
-use bellwether_coordinator::records::{
-    FEATURE_LEVEL_BALANCING, QueueDefinition, QueueState, ReplicationSettings,
-};
+use bellwether_coordinator::records::{QueueDefinition, QueueState, ReplicationSettings};
 use bellwether_protocol::client::{Placement, PlacementChange};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
@@ -21,8 +19,6 @@ use super::queues::{RACES_MAX, raced};
 use super::writes::Decision;
 use crate::cache::lookups::no_such_queue;
 use crate::cache::refresh::REQUEST_TIMEOUT;
-
-const FEATURE: &str = "pinning a queue or changing its number of replicas";
 
 /// A queue's documents, with their versions.
 struct Stored {
@@ -74,9 +70,6 @@ impl Declarations {
             reassign(definition, state, change, &brokers)
                 .map_err(|why| refused(why.to_string()))?;
             let placement = placement_of(definition, state);
-            if definition.placement.is_some() {
-                self.catalog.check_live_feature_level(FEATURE_LEVEL_BALANCING, FEATURE)?;
-            }
             // On a refusal, the leader or the controller changed the state first: retry.
             if change.dry_run || self.write_placement(&stored, deadline).await? {
                 return Ok(placement);
@@ -89,9 +82,6 @@ impl Declarations {
     async fn write_placement(&self, next: &Stored, deadline: Instant) -> Result<bool, ErrorBody> {
         let (definition, state) = (&next.definition.0, &next.state.0);
         let id = definition.queue;
-        if definition.placement.is_some() {
-            self.features.require_level(FEATURE_LEVEL_BALANCING, FEATURE, deadline).await?;
-        }
         // The definition comes first, so that no cache pairs the new state with the old definition.
         let writes = vec![
             Write::Set {

@@ -5,8 +5,7 @@ use bellwether_amqp::options::{key, read_limits};
 use bellwether_coordinator::coordinator::{Document, Path, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    FEATURE_LEVEL_TENANT_LIMITS, LinkTerms, POLICIES_MAX, ParametersRecord, StoredParameter,
-    UnknownFields,
+    LinkTerms, POLICIES_MAX, ParametersRecord, StoredParameter, UnknownFields,
 };
 use bellwether_protocol::client::{Component, Parameter, PutOutcome, limit};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -44,40 +43,9 @@ impl Declarations {
             .map_err(|why| ErrorBody::not_done(ErrorCode::InvalidOption, why))?;
         let at_start = self.host_at_start(host);
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        // A change that only removes limits needs no support.
-        if let Some(value) = change.applied_to(None) {
-            self.allow_tenant_limits(dry_run, deadline).await?;
-            if !value[limit::BYTES].is_null() {
-                self.check_brokers_enforce_bytes()?;
-            }
-        }
         let path = &paths::parameters(host);
         let to_write = |present: Option<&Document>| change.to_write(parameter, path, present);
         self.change_host_document(at_start, path, &to_write, dry_run, deadline).await
-    }
-
-    /// Release 0.1.5 stores `max-bytes` like any limit, but does not enforce it.
-    fn check_brokers_enforce_bytes(&self) -> Result<(), ErrorBody> {
-        let mut live = self.catalog.members().into_values().flatten();
-        let Some(old) = live.find(|broker| broker.version == "0.1.5") else { return Ok(()) };
-        let text = format!(
-            "broker {} runs version {}, which does not support max-bytes; upgrade all brokers first",
-            old.incarnation.broker, old.version
-        );
-        Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
-    }
-
-    /// An older broker would enforce none of them.
-    pub(super) async fn allow_tenant_limits(
-        &self,
-        dry_run: bool,
-        deadline: Instant,
-    ) -> Result<(), ErrorBody> {
-        let what = "limits and operator policies";
-        if dry_run {
-            return self.catalog.check_live_feature_level(FEATURE_LEVEL_TENANT_LIMITS, what);
-        }
-        self.features.require_level(FEATURE_LEVEL_TENANT_LIMITS, what, deadline).await
     }
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{Coordinator, Write};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::FEATURE_LEVEL_SCHEDULES;
 use bellwether_coordinator::users::{UserChange, UserError, UserRecord};
 use bellwether_protocol::client::PutOutcome;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -73,7 +72,6 @@ impl Declarations {
                 }
                 Err(error) => return Err(refused(error)),
             };
-            self.allow_user_features(change, &write, dry_run, deadline).await?;
             let events = self.catalog.user_events(user, present.as_ref(), &write);
             let mut writes = vec![write];
             writes.extend(hosts.iter().flat_map(|host| host.checks()));
@@ -104,39 +102,6 @@ impl Declarations {
         };
         self.catalog.refresh_paths(vec![path.clone()], deadline).await;
         Ok(outcome)
-    }
-
-    /// Requires the feature levels that `change` needs. A dry run only checks them.
-    async fn allow_user_features(
-        &self,
-        change: &UserChange,
-        write: &Write,
-        dry_run: bool,
-        deadline: Instant,
-    ) -> Result<(), ErrorBody> {
-        // Such a grant answers the question without parsing all the others.
-        let is_from_rabbitmq =
-            matches!(change, UserChange::Grant(grant) if grant.rabbitmq.is_some());
-        if is_from_rabbitmq || is_extended(write) || change.has_extended_pattern() {
-            let what = "users with RabbitMQ's password hashes, tags or patterns";
-            self.features.allow_rabbitmq_metadata(what, dry_run, deadline).await?;
-        }
-        if let UserChange::Put(update) = change
-            && update.limits.iter().any(|(_, max)| max.is_some())
-        {
-            self.allow_tenant_limits(dry_run, deadline).await?;
-        }
-        let sets_topic_permissions =
-            matches!(change, UserChange::Put(update) if !update.set_topics.is_empty());
-        if sets_topic_permissions {
-            let what = "topic permissions";
-            if dry_run {
-                self.catalog.check_live_feature_level(FEATURE_LEVEL_SCHEDULES, what)?;
-            } else {
-                self.features.require_level(FEATURE_LEVEL_SCHEDULES, what, deadline).await?;
-            }
-        }
-        Ok(())
     }
 
     fn check_user_change(&self, change: &UserChange) -> Result<(), ErrorBody> {
@@ -194,16 +159,6 @@ fn granted_hosts(change: &UserChange) -> BTreeSet<&VirtualHost> {
         | UserChange::SetPermissions(_, None)
         | UserChange::ForgetHost(_)
         | UserChange::AddScramKeys { .. } => BTreeSet::new(),
-    }
-}
-
-/// Whether the write stores a user whom a broker of release 0.1.0 would deny all access.
-fn is_extended(write: &Write) -> bool {
-    match write {
-        Write::Create { bytes, .. } | Write::Set { bytes, .. } => {
-            UserRecord::parse(bytes).is_ok_and(|record| record.is_extended())
-        }
-        Write::Delete { .. } | Write::Check { .. } => false,
     }
 }
 

@@ -140,7 +140,6 @@ impl Declarations {
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
         }
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        self.features.allow_rabbitmq_metadata("deleting virtual hosts", false, deadline).await?;
         self.sync_cache(deadline).await?;
         if !self.catalog.virtual_host_exists(host) {
             let remove = |session| async move { remove_empty_directories(&session, host).await };

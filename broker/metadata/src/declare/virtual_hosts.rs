@@ -43,7 +43,6 @@ impl Declarations {
     ) -> Result<PutOutcome, ErrorBody> {
         options.map(check_options).transpose()?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        self.features.allow_rabbitmq_metadata("adding virtual hosts", dry_run, deadline).await?;
         let (path, marker) = (paths::virtual_host(host), paths::virtual_host_deletion(host));
         let (path, marker) = (&path, &marker);
         let read = |session: Arc<dyn Coordinator>| async move {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
+use bellwether_coordinator::records::{BrokerRecord, FORMAT_PREVIOUS, QueueDefinition, QueueState};
 use bellwether_protocol::client::AffectedQueues;
 use bellwether_protocol::client::stats::{BrokerCondition, BrokerConditions, OpenPort};
 use bellwether_protocol::error::ErrorBody;
@@ -41,6 +41,11 @@ impl Catalog {
             conditions.open_ports = records.values().copied().flat_map(open_ports).collect();
             conditions.lowered_min_isr = lowered_min_isr(&tree, limit);
             conditions.import_problems = import_problems(&records);
+            let too_old = records.iter().filter(|(_, record)| record.is_too_old());
+            conditions.too_old =
+                too_old.map(|(id, record)| (*id, record.version.clone())).collect();
+            conditions.awaits_finalizing = tree.format.current() == FORMAT_PREVIOUS
+                && records.values().all(|record| record.is_upgraded());
         }
         Ok(conditions)
     }

@@ -14,9 +14,6 @@ use super::rack_links::RackLinks;
 use crate::cache::Catalog;
 use crate::cache::tree::Tree;
 
-/// The first release that keeps the rack floor.
-const RACK_FLOOR_RELEASE: [u32; 3] = [0, 1, 6];
-
 type Queue<'a> = (&'a QueueDefinition, &'a QueueState);
 
 impl Catalog {
@@ -40,9 +37,6 @@ impl Catalog {
         for (broker, record) in &records {
             if record.rack.is_none() {
                 return Some(format!("broker {broker} has no rack; restart it with --rack"));
-            }
-            if !keeps_rack_floor(record) {
-                return Some(format!("broker {broker} runs {}; upgrade it", record.version));
             }
         }
         if !tree.racks.span_two(records.into_keys()) {
@@ -70,8 +64,7 @@ pub(super) fn add_rack_conditions(
     only: Option<QueueId>,
     limit: usize,
 ) {
-    let is_kept =
-        live_records(tree).into_values().all(keeps_rack_floor) && !tree.is_in_rack_rollout();
+    let is_kept = !tree.is_in_rack_rollout();
     conditions.racks.min_racks = if is_kept { tree.replication_settings().min_racks } else { 1 };
     let racks = LiveRacks::of(tree);
     if racks.0.is_empty() && conditions.racks.min_racks == 1 {
@@ -104,11 +97,6 @@ pub(super) fn add_rack_conditions(
 /// so no layout of racks could end a warning about it.
 fn is_redundant(state: &QueueState) -> bool {
     state.replicas.len() > usize::from(state.min_isr)
-}
-
-fn keeps_rack_floor(record: &BrokerRecord) -> bool {
-    let numbers = record.version.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok());
-    numbers.ge(RACK_FLOOR_RELEASE)
 }
 
 /// The rack of each live broker that has one. Any other broker counts as outside every rack.

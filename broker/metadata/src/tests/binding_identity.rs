@@ -3,7 +3,7 @@
 use bellwether_protocol::arguments::Arguments;
 use bellwether_protocol::headers::{HeaderValue, Headers};
 
-use super::binding_pages::{broker, declare_events};
+use super::binding_pages::{broker, declare_events, store_legacy_binding};
 use super::*;
 
 fn marked(plain: &Binding, feature: &str) -> Binding {
@@ -11,10 +11,8 @@ fn marked(plain: &Binding, feature: &str) -> Binding {
     Binding { arguments: Arguments::try_from(headers).unwrap(), ..plain.clone() }
 }
 
-/// Binds as an AMQP connection does.
 async fn bind(world: &TestBroker, binding: &Binding) {
-    let stored = world.catalog.binding_to_store(&host(), binding.clone());
-    world.declarations.bind(&host(), &stored).await.unwrap();
+    world.declarations.bind(&host(), binding).await.unwrap();
 }
 
 /// Unbinds as an AMQP connection does. Returns the arguments of the remaining bindings.
@@ -69,10 +67,7 @@ async fn binding_from_before_the_upgrade_is_removed_by_the_arguments_that_it_los
         world.declare("q").await;
         let kind = ExchangeKind::Fanout;
         world.declarations.declare_exchange(&host(), &exchange("x"), kind).await.unwrap();
-        bind(&world, &marked(&plain, "a")).await;
-        assert!(world.catalog.has_binding(&host(), &plain), "an older broker can unbind it");
-
-        world.declarations.features().finalize_upgrade().await.unwrap();
+        store_legacy_binding(&world, &plain).await;
         // Applications bind again when they reconnect.
         bind(&world, &marked(&plain, "a")).await;
         assert_eq!(world.catalog.bindings(&host(), None).len(), 2);

@@ -2,7 +2,7 @@
 
 use bellwether_coordinator::coordinator::{Document, Path};
 use bellwether_coordinator::records::{
-    BINDINGS_BYTES_MAX, BindingsRecord, ClusterRecord, FORMAT_FIRST,
+    self, BINDINGS_BYTES_MAX, BindingsRecord, ClusterRecord, FORMAT_PREVIOUS,
 };
 use futures::future::{join_all, try_join_all};
 
@@ -18,9 +18,37 @@ fn long(to: &str, number: usize) -> Binding {
     bound("events", to, &format!("{number:0>250}"))
 }
 
+/// Stores a binding as the early metadata formats did: in the destination's own document, and
+/// without the mark of an exact binding.
+pub(super) async fn store_legacy_binding(world: &TestBroker, binding: &Binding) {
+    let stored = records::Binding {
+        exchange: binding.exchange.clone(),
+        routing_key: binding.routing_key.clone(),
+        arguments: binding.arguments.clone(),
+    };
+    let write = match &binding.destination {
+        Destination::Queue(name) => {
+            let path = paths::bindings(world.catalog.queue_named(&host(), name).unwrap());
+            let bytes = BindingsRecord { bindings: vec![stored], ..Default::default() }.to_bytes();
+            match world.session.read(&path).await.unwrap() {
+                Some(document) => Write::Set { path, bytes, version: document.version },
+                None => Write::Create { path, bytes, ephemeral: false },
+            }
+        }
+        Destination::Exchange(name) => {
+            let path = paths::exchange(&host(), name);
+            let document = world.session.read(&path).await.unwrap().unwrap();
+            let mut record = records::ExchangeRecord::parse(&document.bytes).unwrap();
+            record.bindings.push(stored);
+            Write::Set { path, bytes: record.to_bytes(), version: document.version }
+        }
+    };
+    world.session.write(vec![write]).await.unwrap();
+    world.until("the binding is loaded", |catalog| catalog.has_binding(&host(), binding)).await;
+}
+
 pub(super) async fn broker() -> TestBroker {
     let world = TestBroker::new().await;
-    world.declarations.features().finalize_upgrade().await.unwrap();
     declare_events(&world).await;
     world
 }
@@ -54,11 +82,6 @@ pub(super) async fn stored(world: &TestBroker, id: QueueId) -> Vec<usize> {
         all.map(|binding| binding.routing_key.as_str().parse().unwrap()).collect();
     numbers.sort_unstable();
     numbers
-}
-
-async fn format(world: &TestBroker) -> u32 {
-    let document = world.session.read(&paths::cluster()).await.unwrap().unwrap();
-    ClusterRecord::parse(&document.bytes).unwrap().format
 }
 
 #[tokio::test]
@@ -189,19 +212,6 @@ async fn large_single_document_stays_in_place_and_counts_against_the_size_limit(
     assert_eq!(refused.code, ErrorCode::LimitReached);
     assert_eq!(pages(&world, id).await.len(), 3);
     assert!(stored(&world, id).await.into_iter().eq(0..fitting));
-}
-
-/// Release 0.1.0 reads only page 0, and would confirm messages without routing them by the others.
-#[tokio::test]
-async fn cluster_that_an_older_broker_can_join_keeps_one_document() {
-    let world = TestBroker::new().await;
-    declare_events(&world).await;
-    let id = world.declare("q").await;
-    bind_all(&world, "q", 0..MANY).await;
-    assert_eq!((pages(&world, id).await.len(), format(&world).await), (1, FORMAT_FIRST));
-    world.declarations.features().finalize_upgrade().await.unwrap();
-    bind_all(&world, "q", MANY..MANY + 1).await;
-    assert_eq!(pages(&world, id).await.len(), 2);
 }
 
 /// Guarantee G8.

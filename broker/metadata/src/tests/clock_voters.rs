@@ -1,6 +1,6 @@
 //! The brokers of which a majority decides the cluster time.
 
-use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_CLUSTER_TIME};
+use bellwether_coordinator::records::BrokerRecord;
 
 use super::*;
 
@@ -15,13 +15,4 @@ async fn stopped_broker_counts_until_it_is_retired() {
 
     one.declarations.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
     one.until("it is retired", |catalog| catalog.clock_voters() == Some(vec![BrokerId(1)])).await;
-}
-
-#[tokio::test]
-async fn live_broker_that_reports_no_time_does_not_count() {
-    let one = TestBroker::new().await;
-    let feature_level = FEATURE_LEVEL_CLUSTER_TIME - 1;
-    register_with(&*one.session, BrokerRecord { feature_level, ..record(incarnation_of(2)) }).await;
-    one.until("broker 2 is known", |catalog| catalog.live_broker_count() == 2).await;
-    assert_eq!(one.catalog.clock_voters(), Some(vec![BrokerId(1)]));
 }

@@ -1,8 +1,7 @@
 //! Create-if-absent declarations, and redeclares that the cache answers.
 
 use bellwether_coordinator::records::{
-    AmqpDeclaration, BrokerRecord, ClusterRecord, FEATURE_LEVEL_HASH_EXCHANGES,
-    FEATURE_LEVEL_MOVES, FORMAT_FIRST, QueueDefinition,
+    AmqpDeclaration, BrokerRecord, ClusterRecord, FORMAT_PREVIOUS, QueueDefinition,
 };
 use bellwether_protocol::client::{DeadLetters, Lifetime, Overflow, QueueLimits};
 use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;
@@ -19,11 +18,6 @@ async fn create(
     options: QueueOptions,
 ) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
     world.declarations.create_queue(&host(), &queue(name), options, Some(durable()), false).await
-}
-
-async fn format(world: &TestBroker) -> u32 {
-    let document = world.session.read(&paths::cluster()).await.unwrap().unwrap();
-    ClusterRecord::parse(&document.bytes).unwrap().format
 }
 
 #[tokio::test]
@@ -117,53 +111,6 @@ async fn a_broker_in_a_minority_answers_no_native_redeclare_from_its_cache() {
     assert_eq!(redeclare().await.unwrap_err().code, ErrorCode::CoordinatorUnavailable);
     world.peers.connected.store(true, std::sync::atomic::Ordering::Release);
     redeclare().await.unwrap();
-}
-
-#[tokio::test]
-async fn amqp_raises_the_format_once_the_coordinator_is_reachable() {
-    let world = TestBroker::new().await;
-    world.set_connected(false);
-    world.declarations.features().allow_amqp().await.unwrap();
-    assert_eq!(format(&world).await, FORMAT_FIRST);
-    world.set_connected(true);
-    create(&world, "q", options(1)).await.unwrap();
-    assert_eq!(format(&world).await, 8);
-}
-
-#[tokio::test]
-async fn amqp_is_refused_while_an_older_broker_is_live() {
-    let world = TestBroker::new().await;
-    let old = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(incarnation_of(2)) };
-    register_with(&*world.session, old).await;
-    world.until("both are known", |catalog| catalog.live_brokers().len() == 2).await;
-    assert_eq!(
-        world.declarations.features().allow_amqp().await.unwrap_err().code,
-        ErrorCode::NotAllowed
-    );
-    assert_eq!(create(&world, "q", options(1)).await.unwrap_err().code, ErrorCode::NotAllowed);
-    assert_eq!(format(&world).await, FORMAT_FIRST);
-}
-
-/// An older broker would route by the exchange as if it were a fanout exchange.
-#[tokio::test]
-async fn hash_exchange_raises_the_format_and_is_refused_while_an_older_broker_is_live() {
-    let mut random = durable();
-    random.arguments.insert(TYPE_ARGUMENT.to_owned(), "x-random".into());
-    let declare = async |world: &TestBroker| {
-        let (host, name, options) = (host(), exchange("dice"), ExchangeKind::Fanout.into());
-        world.declarations.create_exchange(&host, &name, options, random.clone()).await
-    };
-    let world = TestBroker::new().await;
-    declare(&world).await.unwrap();
-    assert_eq!(format(&world).await, 10);
-
-    let mixed = TestBroker::new().await;
-    let feature_level = FEATURE_LEVEL_HASH_EXCHANGES - 1;
-    register_with(&*mixed.session, BrokerRecord { feature_level, ..record(incarnation_of(2)) })
-        .await;
-    mixed.until("both are known", |catalog| catalog.live_brokers().len() == 2).await;
-    assert_eq!(declare(&mixed).await.unwrap_err().code, ErrorCode::NotAllowed);
-    assert_eq!(format(&mixed).await, FORMAT_FIRST);
 }
 
 #[tokio::test]

@@ -1,8 +1,6 @@
 //! Declaring deduplicating queues and exchanges, and queues that earlier releases have declared.
 
-use bellwether_coordinator::records::{
-    AmqpDeclaration, BrokerRecord, FEATURE_LEVEL_DEDUPLICATION, QueueDefinition,
-};
+use bellwether_coordinator::records::{AmqpDeclaration, BrokerRecord, QueueDefinition};
 use bellwether_protocol::deduplication::Deduplication;
 use serde_json::{Value, json};
 
@@ -88,17 +86,4 @@ async fn exchange_that_is_declared_again_has_new_options_and_none_of_the_old_key
             .await
             .unwrap();
     }
-}
-
-/// It could not read the log.
-#[tokio::test]
-async fn older_broker_rules_out_deduplication() {
-    let mixed = TestBroker::new().await;
-    let feature_level = FEATURE_LEVEL_DEDUPLICATION - 1;
-    register_with(&*mixed.session, BrokerRecord { feature_level, ..record(incarnation_of(2)) })
-        .await;
-    mixed.until("both are known", |catalog| catalog.live_brokers().len() == 2).await;
-    assert_eq!(declare_once(&mixed, 10).await, Err(ErrorCode::NotAllowed));
-    let arguments = json!({"x-message-deduplication": true});
-    assert_eq!(declare_jobs(&mixed, &arguments).await, Err(ErrorCode::NotAllowed));
 }

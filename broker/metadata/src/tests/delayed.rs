@@ -1,13 +1,12 @@
 //! Delayed exchanges with their delay queues, and the declaration of grouped queues.
 
-use bellwether_coordinator::records::{AmqpDeclaration, BrokerRecord, FEATURE_LEVEL_SCHEDULES};
+use bellwether_coordinator::records::{AmqpDeclaration, BrokerRecord};
 use bellwether_protocol::client::{Policy, PolicyOptions, QueueLimits};
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::message::{MessageBlock, Properties, Schedule};
 use serde_json::json;
 
 use super::*;
-use crate::MessageOption;
 
 const DELAY_QUEUE: &str = "amq.bellwether.delayed.later";
 
@@ -86,27 +85,4 @@ async fn groups_refuse_priorities_and_a_single_active_consumer() {
         assert_eq!(declare_grouped(&world, refused).await, Err(ErrorCode::InvalidOption));
     }
     assert_eq!(declare_grouped(&world, options(1)).await, Ok(()));
-}
-
-/// It would deliver early or out of order, or fail to read the log.
-#[tokio::test]
-async fn older_broker_rules_out_groups_delayed_exchanges_and_schedules() {
-    let mut block = MessageBlock::builder();
-    block.push_scheduled(None, b"", Properties::default(), Some(Schedule::After(1)));
-    let scheduled = block.finish();
-    let current = TestBroker::new().await;
-    assert_eq!(
-        current.declarations.features().option_to_enable(&scheduled),
-        Some(MessageOption::Schedule)
-    );
-
-    let mixed = TestBroker::new().await;
-    let feature_level = FEATURE_LEVEL_SCHEDULES - 1;
-    register_with(&*mixed.session, BrokerRecord { feature_level, ..record(incarnation_of(2)) })
-        .await;
-    mixed.until("both are known", |catalog| catalog.live_brokers().len() == 2).await;
-    assert_eq!(declare_delayed(&mixed, "later").await, Err(ErrorCode::NotAllowed));
-    assert_eq!(declare_grouped(&mixed, options(1)).await, Err(ErrorCode::NotAllowed));
-    let checked = mixed.declarations.features().check_message_options(&scheduled);
-    assert_eq!(checked.unwrap_err().code, ErrorCode::NotAllowed);
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bellwether_coordinator::records::ExchangeRecord;
 
-use super::binding_pages::{MANY, broker, declare_events, pages, stored};
+use super::binding_pages::{MANY, broker, declare_events, pages, store_legacy_binding, stored};
 use super::*;
 use crate::DeletionStep;
 
@@ -61,16 +61,14 @@ async fn bind_rewrites_one_small_page_and_new_brokers_route_by_all() {
     assert_eq!([0, 60, MANY].map(routed), [vec![queue], vec![], vec![queue]]);
 }
 
-/// Release 0.1.4 would confirm messages without routing them by the pages.
 #[tokio::test]
-async fn pages_begin_once_the_upgrade_is_final_and_earlier_bindings_stay() {
+async fn bindings_in_the_exchange_document_stay_beside_new_pages() {
     let world = TestBroker::new().await;
     declare_events(&world).await;
     declare_gateway(&world).await;
-    bind_all(&world, 0..2).await;
-    assert_eq!(gateway(&world).await.0.pages, None);
-
-    world.declarations.features().finalize_upgrade().await.unwrap();
+    for number in 0..2 {
+        store_legacy_binding(&world, &long(number)).await;
+    }
     world.set_quotas(|quotas| quotas.bindings_per_queue_max = 4);
     let id = fill(&world, 4).await;
     assert_eq!(stored(&world, id).await, [2, 3]);

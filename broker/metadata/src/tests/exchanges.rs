@@ -1,9 +1,6 @@
 //! Exchange options and exchange-to-exchange bindings.
 
-use bellwether_coordinator::records::{
-    self, ClusterRecord, ExchangeRecord, FEATURE_LEVEL_DEAD_LETTERS, FEATURE_LEVEL_EXCHANGES,
-    FEATURE_LEVEL_LIMITS, FORMAT_FIRST, format_of,
-};
+use bellwether_coordinator::records::{self, ClusterRecord, ExchangeRecord, FORMAT_PREVIOUS};
 use bellwether_protocol::arguments::Arguments;
 use bellwether_protocol::client::{DeadLetters, QueueLimits};
 use bellwether_protocol::headers::{HeaderValue, Headers};
@@ -232,7 +229,6 @@ async fn alternate_exchange_counts_as_in_use_but_can_be_deleted_unconditionally(
 #[tokio::test]
 async fn auto_delete_exchange_is_deleted_when_two_brokers_remove_its_last_bindings() {
     let one = TestBroker::new().await;
-    one.declarations.features().finalize_upgrade().await.unwrap();
     declare(&one, "events", auto_delete()).await;
     for name in ["a", "b"] {
         one.declare(name).await;
@@ -309,68 +305,9 @@ async fn chain_of_a_thousand_auto_delete_exchanges_is_deleted_iteratively() {
     }
 }
 
-async fn format(world: &TestBroker) -> u32 {
-    let document = world.session.read(&paths::cluster()).await.unwrap().unwrap();
-    ClusterRecord::parse(&document.bytes).unwrap().format
-}
-
-/// An older broker that joined later would corrupt the arguments of headers bindings, and would
-/// serve all consumers of a single-active-consumer queue.
 #[tokio::test]
-async fn first_use_of_a_new_feature_locks_out_earlier_versions() {
+async fn delivery_limit_of_0_means_unlimited() {
     let world = TestBroker::new().await;
-    world.declare("orders").await;
-    declare(&world, "plain", ExchangeKind::Fanout).await;
-    bind(&world, bound("plain", "orders", "")).await;
-    assert_eq!(format(&world).await, FORMAT_FIRST, "a downgrade must still be possible");
-    let ledger = QueueOptions { single_active_consumer: true, ..options(1) };
-    world.declarations.declare_queue(&host(), &queue("ledger"), ledger).await.unwrap();
-    assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_EXCHANGES));
-    declare(&world, "events", ExchangeKind::Topic).await;
-    assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_EXCHANGES));
-}
-
-/// An older broker would drop and confirm messages meant for an alternate exchange.
-#[tokio::test]
-async fn features_that_a_live_broker_does_not_support_are_refused() {
-    let world = TestBroker::new().await;
-    let mut old = record(incarnation_of(7));
-    old.feature_level = 0;
-    old.version = "0.0.9".to_owned();
-    let path = paths::live_broker(old.incarnation);
-    let create = |bytes| Write::Create { path: path.clone(), bytes, ephemeral: false };
-    world.session.write(vec![create(old.to_bytes())]).await.unwrap();
-    // The older broker joined just before it could be locked out.
-    let answer = world.declarations.declare_exchange(&host(), &exchange("e"), auto_delete()).await;
-    assert_eq!(answer.unwrap_err().code, ErrorCode::NotAllowed);
-    assert_eq!(names(&world), [""; 0]);
-    for options in [ExchangeKind::Topic.into(), ExchangeKind::Headers.into(), auto_delete()] {
-        let answer = world.declarations.declare_exchange(&host(), &exchange("e"), options).await;
-        let error = answer.unwrap_err();
-        assert_eq!(error.code, ErrorCode::NotAllowed);
-        for part in ["broker 7", "version 0.0.9", "upgrade all brokers first"] {
-            assert!(error.message.contains(part), "{part}: {}", error.message);
-        }
-    }
-    declare(&world, "plain", ExchangeKind::Fanout).await;
-    declare(&world, "other", ExchangeKind::Direct).await;
-    let error = world.declarations.bind(&host(), &bound_exchange("plain", "other", "")).await;
-    assert_eq!(error.unwrap_err().code, ErrorCode::NotAllowed);
-    let options = QueueOptions { single_active_consumer: true, ..QueueOptions::default() };
-    let error = world.declarations.declare_queue(&host(), &queue("ledger"), options).await;
-    assert_eq!(error.unwrap_err().code, ErrorCode::NotAllowed);
-    for limits in [
-        QueueLimits { message_ttl_ms: Some(1_000), ..QueueLimits::default() },
-        QueueLimits { delivery_limit: Some(5), ..QueueLimits::default() },
-    ] {
-        let options = QueueOptions { limits, ..QueueOptions::default() };
-        let error = world.declarations.declare_queue(&host(), &queue("ledger"), options).await;
-        assert_eq!(error.unwrap_err().code, ErrorCode::NotAllowed);
-    }
-    let error =
-        world.declarations.declare_queue(&host(), &queue("ledger"), with_dead_letters()).await;
-    assert_eq!(error.unwrap_err().code, ErrorCode::NotAllowed);
-    // A limit of 0 means unlimited.
     let (host, jobs) = (host(), queue("jobs"));
     for (made, delivery_limit) in [(true, Some(0)), (false, None)] {
         let limits = QueueLimits { delivery_limit, ..QueueLimits::default() };
@@ -387,45 +324,6 @@ async fn features_that_a_live_broker_does_not_support_are_refused() {
 fn with_dead_letters() -> QueueOptions {
     let dead_letters = DeadLetters { exchange: Some(exchange("lost")), routing_key: None };
     QueueOptions { dead_letters, ..options(1) }
-}
-
-/// An older broker that joined later could not read the log of such a queue.
-#[tokio::test]
-async fn queue_limits_and_message_ttls_lock_out_earlier_versions() {
-    for limits in [
-        QueueLimits { message_ttl_ms: Some(1_000), ..QueueLimits::default() },
-        QueueLimits { delivery_limit: Some(5), ..QueueLimits::default() },
-    ] {
-        let world = TestBroker::new().await;
-        let options = QueueOptions { limits, ..options(1) };
-        world.declarations.declare_queue(&host(), &queue("quotes"), options).await.unwrap();
-        assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_LIMITS));
-    }
-    let world = TestBroker::new().await;
-    world.declarations.declare_queue(&host(), &queue("jobs"), with_dead_letters()).await.unwrap();
-    assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_DEAD_LETTERS));
-    let world = TestBroker::new().await;
-    let mut messages = MessageBlock::builder();
-    messages.push_with_properties(None, b"plain", Properties::default());
-    assert!(world.declarations.features().option_to_enable(&messages.finish()).is_none());
-    messages.push_with_properties(
-        None,
-        b"quote",
-        Properties { ttl_ms: Some(5), ..Properties::default() },
-    );
-    let messages = messages.finish();
-    assert!(
-        world.declarations.features().option_to_enable(&messages).is_some()
-            && world.declarations.features().check_message_options(&messages).is_err()
-    );
-    assert_eq!(format(&world).await, FORMAT_FIRST);
-    world
-        .declarations
-        .features()
-        .enable_option(crate::MessageOption::Ttl, std::time::Duration::from_secs(10))
-        .await;
-    assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_LIMITS));
-    assert_eq!(world.declarations.features().check_message_options(&messages), Ok(()));
 }
 
 /// Broker 2 is connected to a lagging ensemble server. If it reported that the exchange still

@@ -1,6 +1,6 @@
 //! Adding and deleting virtual hosts, also while clients declare and other brokers lag.
 
-use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_MOVES};
+use bellwether_coordinator::records::BrokerRecord;
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
     AccountUpdate, Grant, Permissions, Policy, PolicyOptions, PutOutcome, VirtualHostOptions,
@@ -118,21 +118,11 @@ async fn a_slow_deletion_does_not_touch_the_host_that_was_added_again() {
 }
 
 #[tokio::test]
-async fn default_host_cannot_be_deleted_and_an_old_broker_blocks_new_host_records() {
+async fn default_host_cannot_be_deleted() {
     let world = TestBroker::new().await;
     let declarations = &world.declarations;
     let refused = declarations.begin_virtual_host_deletion(&host()).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::NotAllowed);
-    let older = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(incarnation_of(2)) };
-    register_with(&*world.session, older).await;
-    world.until("the old broker is known", |catalog| catalog.addresses().len() == 2).await;
-    for refused in [
-        declarations.put_virtual_host(&shop(), None, false).await.map(drop),
-        declarations.begin_virtual_host_deletion(&shop()).await.map(drop),
-        declarations.change_user(&ann(), &UserChange::Put(AccountUpdate::new(ann())), true).await,
-    ] {
-        assert!(refused.unwrap_err().message.contains("upgrade all brokers"));
-    }
 }
 
 #[tokio::test]

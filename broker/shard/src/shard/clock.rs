@@ -16,8 +16,6 @@ pub(crate) struct ShardClock {
     agreed: Option<Timeline>,
     /// The cluster time when the queues were last visited.
     announced: Option<Timeline>,
-    /// The last known value of `LiveBrokers::clock_records`.
-    clock_records: Option<bool>,
     /// The end of the [`AGREEMENT_WAIT`], once it has begun.
     wait_deadline: Option<Instant>,
     has_waited: bool,
@@ -37,31 +35,28 @@ impl ShardClock {
         self.agreed.is_some() || self.has_waited
     }
 
-    /// Stores this turn's cluster time and `LiveBrokers::clock_records`. Returns whether anything
-    /// has changed that the queues must be told.
+    /// Stores this turn's cluster time. Returns whether anything has changed that the queues must
+    /// be told.
     pub fn update(
         &mut self,
         now: Instant,
         agreed: Option<Timeline>,
-        clock_records: Option<bool>,
+        is_metadata_loaded: bool,
     ) -> bool {
         let was_ready = self.is_ready();
-        let format_changed = clock_records != self.clock_records;
         self.agreed = agreed;
-        self.clock_records = clock_records;
 
         let time_changed = self.differs_from_announced();
         if time_changed {
             self.announced = agreed;
         }
         // The broker cannot find a majority before it has loaded the metadata, so the wait begins
-        // only then. The metadata format is the last part to be loaded.
-        let is_metadata_loaded = clock_records.is_some();
+        // only then.
         if is_metadata_loaded && !self.is_ready() {
             let deadline = *self.wait_deadline.get_or_insert(now + AGREEMENT_WAIT);
             self.has_waited = now >= deadline;
         }
-        time_changed || format_changed || self.is_ready() != was_ready
+        time_changed || self.is_ready() != was_ready
     }
 
     /// Whether the cluster time has become known or unknown, or has moved by more than

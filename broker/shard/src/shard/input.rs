@@ -246,17 +246,8 @@ pub struct ForceLeaderRequest {
 #[derive(Clone, Debug, Default)]
 pub struct LiveBrokers {
     pub brokers: Vec<BrokerRecord>,
-    /// No broker of release 0.1.0 is a member or can become one, so messages with different routing
-    /// keys may share a log record.
-    pub keyed_records: bool,
-    /// Every present and future member can read `Consumers` records.
-    pub consumer_records: bool,
-    /// Whether every broker reads `Clock` records. `None` until the metadata format has been read.
-    pub clock_records: Option<bool>,
-    /// Whether every broker, present or future, reads `Annotate` records.
-    pub annotate_records: bool,
-    /// Whether every broker reads `ForgetSources` records, and records with keys or publishing ids.
-    pub source_records: bool,
+    /// The broker has read the cluster record, which is the last part of the metadata to be loaded.
+    pub is_loaded: bool,
     pub membership: Membership,
     /// The upgrade is finalized: no broker of the previous release is a member or can become one.
     pub is_finalized: bool,

@@ -17,7 +17,6 @@ mod context;
 pub mod dead_letter_port;
 mod disk_space;
 mod dispatch;
-mod feature_level;
 mod guard;
 pub mod input;
 #[cfg(any(test, feature = "test-support"))]

@@ -462,7 +462,7 @@ impl LocalQueue {
         if let Some(service) = &mut self.service
             && self.log.begin_serving(ctx)
         {
-            self.log.begin_takeover(ctx, behavior_of(self.log.definition()).takeover_rules);
+            self.log.begin_takeover(ctx, behavior_of(self.log.definition()).unlogged_wait);
             service.start_serving(&mut self.log, ctx);
         }
     }

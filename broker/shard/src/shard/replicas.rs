@@ -132,10 +132,6 @@ impl Shard {
     /// Applies the list of live brokers, which was read after the queue states already applied.
     pub(super) fn apply_live_brokers(&mut self, live: Arc<LiveBrokers>) {
         let before = std::mem::replace(&mut self.context.brokers, live.clone());
-        if live.consumer_records && !before.consumer_records {
-            // Idle queues must log their consumers too.
-            self.for_each_queue(|queue, ctx| ctx.touch(queue.log().id()));
-        }
         let unready = live.unready();
         if unready != self.unready {
             self.for_each_queue(|queue, ctx| {

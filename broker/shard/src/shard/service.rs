@@ -4,7 +4,7 @@
 //! A service lives for one leader term. It owns its state, and borrows the log for each call.
 
 use std::any::Any;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
@@ -20,15 +20,15 @@ use super::context::ShardContext;
 use super::dead_letter_port::BlockedTarget;
 use super::input::ConsumerKey;
 use super::log::{
-    DeleteRequest, Fault, PublishRules, ReplicatedLog, SettleId, TakeoverEnd, TakeoverRules,
-    UnknownSettle,
+    DeleteRequest, Fault, PublishRules, ReplicatedLog, SettleId, TakeoverEnd, UnknownSettle,
 };
 use super::request::Request;
 
 /// How a kind of queue uses the log.
 pub(crate) struct KindBehavior {
     pub publish_rules: &'static dyn PublishRules,
-    pub takeover_rules: TakeoverRules,
+    /// How long a takeover waits for native consumers if the log does not name them.
+    pub unlogged_wait: Duration,
     /// Creates the service for a term that has just begun.
     pub new_service: fn(&ReplicatedLog) -> Box<dyn Service>,
 }

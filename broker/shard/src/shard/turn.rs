@@ -109,7 +109,7 @@ impl Shard {
     ) {
         let ShardContext { clock, environment, brokers, .. } = &mut self.context;
         let agreed = environment.cluster_time.agreed();
-        let clock_changed = clock.update(now, agreed, brokers.clock_records);
+        let clock_changed = clock.update(now, agreed, brokers.is_loaded);
         self.context.begin(now);
         if clock_changed {
             self.for_each_queue(LocalQueue::on_clock_changed);

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bellwether_coordinator::records::PREVIOUS_RELEASE;
 use tokio::sync::watch;
 
 /// A fault, or a transient state in which the broker is not fully ready.
@@ -22,6 +23,8 @@ pub enum HealthIssue {
     CoordinatorStateLost,
     /// The broker has run on another copy of the coordinator. An operator must let it rejoin.
     Stray,
+    /// A live broker is older than the previous release, so this broker does not register.
+    PeerTooOld,
     /// The broker cannot reach the coordinator, and its peers have gone on without it.
     LeftBehind,
     /// The replicas assigned to this broker have not all been in sync since it started. Clients may
@@ -48,6 +51,7 @@ impl HealthIssue {
             | HealthIssue::NoSession
             | HealthIssue::CoordinatorStateLost
             | HealthIssue::Stray
+            | HealthIssue::PeerTooOld
             | HealthIssue::LeftBehind
             | HealthIssue::CatchingUp
             | HealthIssue::DiskFull
@@ -79,6 +83,10 @@ HealthIssue::Importing => f.write_str("starting: the definitions are not importe
             HealthIssue::Stray => f.write_str(
                 "stray: this broker has run on another copy of the coordinator; run `bellwether \
                  cluster rejoin`",
+            ),
+            HealthIssue::PeerTooOld => write!(f,
+                "waiting: a live broker is older than {PREVIOUS_RELEASE}; upgrade every broker to \
+                 {PREVIOUS_RELEASE} first, or stop all older brokers"
             ),
             HealthIssue::LeftBehind => f.write_str(
                 "left behind: this broker cannot reach the coordinator, and its peers have gone on \

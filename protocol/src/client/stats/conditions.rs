@@ -35,12 +35,15 @@ record! {
         /// The brokers that run, but have lost the coordinator and send their clients away. Empty in
         /// an answer about one queue.
         left_behind: Vec<BrokerId>,
+        /// The live brokers that are too old to run beside the answering one, with their versions.
+        too_old: Vec<(BrokerId, String)>,
+        /// Every live broker is upgraded, but the new features wait for `FinalizeUpgrade`.
+        awaits_finalizing: bool,
     }
 }
 
 record! {
-    /// The rack floor, and the queues that depend on one rack. A broker before 0.1.6 leaves it
-    /// empty.
+    /// The rack floor, and the queues that depend on one rack.
     #[derive(Default)]
     RackConditions {
         /// The racks that a confirm needs.

@@ -496,6 +496,7 @@ fn responses() -> Vec<(&'static str, Response)> {
                 is_unregistered: false,
             }),
         ),
+        ("BrokerConditionsInAnUpgrade", Response::BrokerConditions(super::stats::upgrading())),
         ("BrokerConditionsWithRetyped", Response::BrokerConditions(super::stats::retyped())),
         ("UpgradeFinalized", Response::UpgradeFinalized { previous: 7, format: 8 }),
         ("ProducerAttached", Response::ProducerAttached { routes: false }),

@@ -737,7 +737,6 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
         ("AnnounceFence", RelayRequest::AnnounceFence { queue, fence: FENCE }),
         ("SetFence", RelayRequest::SetFence { queue, fence: FENCE }),
         ("FlushOffsets", RelayRequest::FlushOffsets { queue }),
-        ("NoteSkipped", RelayRequest::NoteSkipped { brokers: vec![BrokerId(2)], age_ms: 7 }),
         (
             "CheckBinding",
             RelayRequest::CheckBinding(Box::new(Binding::of_queue(
@@ -746,7 +745,6 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
                 name("k"),
             ))),
         ),
-        ("CheckSkipped", RelayRequest::CheckSkipped { broker: BrokerId(2), within_ms: 7 }),
         (
             "ExpectReplay",
             RelayRequest::ExpectReplay { queue, client: "u".into(), cursor: name("c") },

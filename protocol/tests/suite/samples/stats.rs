@@ -194,6 +194,13 @@ pub fn left_behind() -> BrokerConditions {
     conditions
 }
 
+pub fn upgrading() -> BrokerConditions {
+    let mut conditions = BrokerConditions::default();
+    conditions.too_old = vec![(BrokerId(2), "1".to_owned())];
+    conditions.awaits_finalizing = true;
+    conditions
+}
+
 pub fn open_ports() -> BrokerConditions {
     let mut conditions = broker_conditions();
     conditions.open_ports = vec![OpenPort::new(BrokerId(1), "listen".into(), "h:1".into())];

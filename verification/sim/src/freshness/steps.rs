@@ -129,7 +129,7 @@ impl World {
             self.read_tree(at);
             let (version, registered) = (self.committed, self.peers(at));
             let declaration = Declaration { began: self.now, is_repeat: false };
-            let peers = self.brokers[at].freshness.begin(declaration, registered);
+            let peers = self.brokers[at].freshness.peers_to_await(registered);
             for peer in &peers {
                 self.send(at, index(*peer), self.now, Message::Load { version, is_all: false });
             }

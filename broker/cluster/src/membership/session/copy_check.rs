@@ -29,12 +29,14 @@ use bellwether_coordinator::rebuild::generation::{Head, Mark};
 use bellwether_coordinator::rebuild::report::{LogReport, Report, Upload};
 use bellwether_coordinator::rebuild::superseded::{self, Superseded};
 use bellwether_coordinator::rebuild::verdict::{Evidence, Verdict};
+use bellwether_coordinator::records::FORMAT_PREVIOUS;
 use bellwether_coordinator::state_loss::StateLoss;
 use bellwether_protocol::ids::ClusterId;
 use tracing::{error, warn};
 use uuid::Uuid;
 
 use super::registration::RegisterError;
+use super::upgrade_guard;
 use crate::metadata::copy::MetadataCopy;
 
 /// The check of a starting or a running broker.
@@ -130,6 +132,10 @@ impl CopyCheck {
     ) -> Result<Next, RegisterError> {
         if verdict != Verdict::Join || self.is_other_generation(head) {
             return Err(RegisterError::Restart);
+        }
+        if head.cluster.as_ref().is_some_and(|record| record.format < FORMAT_PREVIOUS) {
+            upgrade_guard::raise_early_format(session).await?;
+            return Ok(Next::CheckAgain);
         }
         let has_joined = self.copy.join(session, head).await?;
         Ok(if has_joined { Next::Register } else { Next::CheckAgain })

@@ -15,6 +15,7 @@ use tracing::{error, info, warn};
 
 use super::copy_check::CopyCheck;
 use super::registration::{RegisterError, ignore_exists};
+use super::upgrade_guard;
 
 /// How often a waiting broker checks for the operator's decision.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -54,7 +55,16 @@ impl LossGuard {
         LossGuard { expects_rebuild, ..self }
     }
 
-    /// Returns once the tree holds the state of `cluster`, or an operator has accepted its loss.
+    /// Returns once no live broker is too old to run beside this one.
+    pub(super) async fn await_recent_peers(
+        &self,
+        session: &dyn Coordinator,
+    ) -> Result<(), RegisterError> {
+        upgrade_guard::await_recent_peers(session, &self.health).await
+    }
+
+    /// Returns once no live broker is too old, and the tree holds the state of `cluster` or an
+    /// operator has accepted its loss.
     ///
     /// # Errors
     /// The session has ended, as it does when the state is restored, or the broker must restart.
@@ -63,6 +73,7 @@ impl LossGuard {
         session: &dyn Coordinator,
         cluster: ClusterId,
     ) -> Result<(), RegisterError> {
+        self.await_recent_peers(session).await?;
         let mut queues = (self.known_queues)();
         // An ephemeral queue leaves no trace in an intact tree either.
         queues.retain(|queue| !QueueKind::of(*queue).is_ephemeral());

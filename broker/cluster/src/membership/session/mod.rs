@@ -6,6 +6,7 @@ mod copy_check;
 mod loss_guard;
 mod registration;
 mod timed;
+mod upgrade_guard;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,8 +68,9 @@ pub async fn connect_and_join(
     loop {
         let coordinator = connector.connect().await?;
         let joined = async {
-            if let Some(cluster) = guarded {
-                guard.wait(&*coordinator, cluster).await?;
+            match guarded {
+                Some(cluster) => guard.wait(&*coordinator, cluster).await?,
+                None => guard.await_recent_peers(&*coordinator).await?,
             }
             join_cluster(&coordinator, expected, wanted).await
         };

@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_cluster_has_the_newest_format_and_joining_never_raises_it() {
+    async fn new_cluster_has_the_newest_format_and_registering_never_finalizes_an_upgrade() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
         let cluster = join_cluster(&coordinator, None, None).await.unwrap();

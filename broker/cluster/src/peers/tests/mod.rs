@@ -156,9 +156,7 @@ impl Broker {
     fn dials(&self, broker: u32, address: SocketAddr) {
         self.peers.brokers(&LiveBrokers {
             brokers: vec![record(broker, address)],
-            keyed_records: false,
-            consumer_records: false,
-            clock_records: Some(false),
+            is_loaded: true,
             ..LiveBrokers::default()
         });
     }
@@ -168,9 +166,7 @@ impl Broker {
         let record = BrokerRecord { peer_tls: true, ..record(broker, address) };
         self.peers.brokers(&LiveBrokers {
             brokers: vec![record],
-            keyed_records: false,
-            consumer_records: false,
-            clock_records: Some(false),
+            is_loaded: true,
             ..LiveBrokers::default()
         });
     }

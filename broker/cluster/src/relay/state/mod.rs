@@ -124,8 +124,6 @@ pub(super) struct SubscriptionState {
     flow: Flow,
     /// How many of those the leader has not confirmed.
     unconfirmed_flows: u32,
-    /// The leader knows requeue causes and a prefetch of 0.
-    states_causes: bool,
     /// What this attachment has delivered.
     received: Received,
     cancellation: Cancellation,
@@ -181,7 +179,6 @@ impl SubscriptionState {
             was_served: false,
             flow: Flow::new(options.prefetch, 0),
             unconfirmed_flows: 0,
-            states_causes: false,
             received: Received::default(),
             cancellation: Cancellation::None,
             is_abandoned: false,
@@ -240,11 +237,6 @@ impl SubscriptionState {
         self.restart_drain();
         (self.received, self.unconfirmed_flows) = (Received::default(), 0);
         self.attachment
-    }
-
-    /// Sets whether the current attachment's leader knows requeue causes and a prefetch of 0.
-    pub fn set_states_causes(&mut self, states_causes: bool) {
-        self.states_causes = states_causes;
     }
 
     pub fn set_leader(&mut self, leader: BrokerIncarnation) {
@@ -482,7 +474,7 @@ impl SubscriptionState {
             && self.unconfirmed_flows == 0
             && self.flow.prefetch == self.options.prefetch;
         // A stream would not send them again.
-        if !self.states_causes || !is_quiet || self.read.is_some() || self.inbox.is_empty() {
+        if !is_quiet || self.read.is_some() || self.inbox.is_empty() {
             return false;
         }
         for offsets in std::mem::take(&mut self.inbox).offsets() {
@@ -494,7 +486,7 @@ impl SubscriptionState {
     /// The unsettled offsets that reached the client, if a detach can state them.
     pub fn delivered(&self) -> Option<Vec<OffsetRange>> {
         let ranges = merged(self.ids.offsets().chain(self.settles.claimable()).collect());
-        (self.states_causes && ranges.len() <= SETTLE_RANGES_MAX).then_some(ranges)
+        (ranges.len() <= SETTLE_RANGES_MAX).then_some(ranges)
     }
 
     pub fn set_prefetch(&mut self, prefetch: u32) {
@@ -553,7 +545,7 @@ impl SubscriptionState {
         let restricts = update
             .is_some_and(|new| new.cancelled || new.prefetch < self.flow.prefetch || window == 0);
         output.extend(update.filter(|_| restricts).map(Output::Regulate));
-        self.settles.send(epoch, self.states_causes, output);
+        self.settles.send(epoch, output);
         output.extend(update.filter(|_| !restricts).map(Output::Regulate));
         self.flow = update.unwrap_or(self.flow);
         self.unconfirmed_flows += u32::from(update.is_some());
@@ -767,9 +759,8 @@ impl SubscriptionState {
             false => (self.received.bytes + window).saturating_sub(self.inbox.bytes()),
         };
         let cancelled = self.cancellation != Cancellation::None;
-        let prefetch = self.options.prefetch.max((!self.states_causes).into());
         Flow {
-            prefetch,
+            prefetch: self.options.prefetch,
             bytes_total,
             cancelled,
             messages_total: self.wanted_messages_total(),

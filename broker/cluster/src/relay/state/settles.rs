@@ -140,9 +140,8 @@ impl Settles {
         self.deferred.drain(at..).flat_map(|(_, group)| group.ranges).collect()
     }
 
-    /// Numbers the unsent settles and appends their frames to `output`. Without `states_causes`,
-    /// every requeue is an ordinary one.
-    pub fn send(&mut self, epoch: Epoch, states_causes: bool, output: &mut Vec<Output>) {
+    /// Numbers the unsent settles and appends their frames to `output`.
+    pub fn send(&mut self, epoch: Epoch, output: &mut Vec<Output>) {
         // Requeues go first, with the unsent messages last among them. The capacity that an ack
         // frees could otherwise let a later message overtake one that was requeued before (G5).
         self.unsent.sort_by_key(|group| {
@@ -163,9 +162,7 @@ impl Settles {
                     continue;
                 }
                 output.push(match kind {
-                    (Settlement::Return, cause)
-                        if states_causes && cause != RequeueCause::Failed =>
-                    {
+                    (Settlement::Return, cause) if cause != RequeueCause::Failed => {
                         Output::Requeue { number, epoch, cause, ranges }
                     }
                     (settlement, _) => Output::Settle { number, epoch, settlement, ranges },

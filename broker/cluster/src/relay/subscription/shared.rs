@@ -249,19 +249,13 @@ impl Shared {
 
     /// Starts an attachment to `leader`. The caller must [`Shared::detach`] before the next one.
     pub fn attach(self: &Arc<Self>, leader: BrokerIncarnation) -> AttachmentId {
-        let states_causes = self.relay.inner.leaders.cluster.knows_requeue_causes(leader);
         let connection = self.relay.inner.connections.to(leader, &self.host);
         self.lock().state.set_leader(leader);
         let attachment = self.lock().state.begin_attachment();
-        if let Err(error) = self.check_supported_by(leader) {
-            self.handle_event(attachment, Event::Lost(error));
-            return attachment;
-        }
         match connection.register(Arc::new(Attachment { shared: Arc::clone(self), id: attachment }))
         {
             Ok(consumer) => {
                 let mut locked = self.lock();
-                locked.state.set_states_causes(states_causes);
                 let window = self.window(&locked.state);
                 let request = locked.state.attach_request(consumer, window);
                 locked.route =
@@ -344,19 +338,6 @@ impl Shared {
             }
             changed.await;
         }
-    }
-
-    fn check_supported_by(&self, leader: BrokerIncarnation) -> Result<(), ErrorBody> {
-        let cluster = &self.relay.inner.leaders.cluster;
-        let uses_credit = self.read(SubscriptionState::credit).is_some();
-        if !uses_credit || cluster.knows_credit(leader).ok_or_else(retry::leader_changed)? {
-            return Ok(());
-        }
-        let text = format!(
-            "broker {} leads the queue, and its version cannot serve AMQP 1.0 receivers; upgrade all brokers first",
-            leader.broker
-        );
-        Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
     }
 
     fn window(&self, state: &SubscriptionState) -> u64 {

@@ -78,12 +78,7 @@ impl ClusterView for FakeCluster {
         None
     }
 
-    /// These tests play a leader of the previous release.
-    fn knows_credit(&self, _broker: BrokerIncarnation) -> Option<bool> {
-        Some(true)
-    }
-
-    fn knows_requeue_causes(&self, _broker: BrokerIncarnation) -> bool {
+    fn is_live(&self, _broker: BrokerIncarnation) -> bool {
         false
     }
 }

@@ -389,14 +389,11 @@ fn leader_that_never_served_records_what_it_inherited() {
 }
 
 #[test]
-fn first_unverified_epoch_is_recorded_once_and_only_without_older_brokers() {
-    for (has_older_brokers, before, after) in
-        [(true, None, None), (false, None, Some(Epoch(2))), (false, Some(Epoch(1)), Some(Epoch(1)))]
-    {
+fn first_unverified_epoch_is_recorded_once() {
+    for (before, after) in [(None, Some(Epoch(2))), (Some(Epoch(1)), Some(Epoch(1)))] {
         let mut state = state(1, Some(1), &[1, 2, 3]);
         state.history.first_unverified_epoch = before;
         let mut three = restarted(SHORT, state);
-        three.set_membership(&Membership { has_older_brokers, ..Membership::default() });
         three.position_of(2, 1, SHORT);
         three.advance(MOMENT);
         assert_eq!(wins(&mut three).history.first_unverified_epoch, after);

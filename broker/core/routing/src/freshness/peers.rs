@@ -37,8 +37,6 @@ pub(super) struct Peers {
     skipped: BTreeMap<BrokerIncarnation, Instant>,
     /// When a declaration last waited for each peer, if that is at most two ticks ago.
     awaited: BTreeMap<BrokerIncarnation, Instant>,
-    /// When the latest declaration that changed something began.
-    declared_at: Option<Instant>,
 }
 
 impl Peers {
@@ -47,24 +45,13 @@ impl Peers {
     }
 
     /// Adds the peers that still serve because they have yet to hear that their session has ended.
-    pub fn begin(
-        &mut self,
-        declaration: Declaration,
-        mut peers: Vec<BrokerIncarnation>,
-    ) -> Vec<BrokerIncarnation> {
-        if !declaration.is_repeat {
-            self.declared_at = Some(declaration.began);
-        }
+    pub fn with_unregistered(&self, mut peers: Vec<BrokerIncarnation>) -> Vec<BrokerIncarnation> {
         for (peer, (_, role)) in &self.heard {
             if *role == BrokerRole::Serving && peers.iter().all(|it| it.broker != peer.broker) {
                 peers.push(*peer);
             }
         }
         peers
-    }
-
-    pub fn has_declared_within(&self, now: Instant, time: Duration) -> bool {
-        self.declared_at.is_some_and(|at| now.saturating_duration_since(at) <= time)
     }
 
     pub fn waits_for(

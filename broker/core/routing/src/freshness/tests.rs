@@ -267,34 +267,10 @@ fn declaration_does_not_wait_for_a_peer_that_serves_nobody() {
 #[test]
 fn declaration_waits_for_an_unregistered_peer_until_that_is_left_behind() {
     let mut broker = Broker::new();
-    let declaration = Declaration { began: broker.now, is_repeat: false };
     broker.report(false);
-    assert_eq!(broker.freshness.begin(declaration, vec![OTHER]), [OTHER, PEER]);
+    assert_eq!(broker.freshness.peers_to_await(vec![OTHER]), [OTHER, PEER]);
     broker.freshness.report_to(broker.now, PEER, BrokerRole::LeftBehind, false);
-    assert_eq!(broker.freshness.begin(declaration, vec![OTHER]), [OTHER]);
-}
-
-#[test]
-fn older_peer_is_told_of_a_missed_declaration_except_during_an_outage() {
-    let mut broker = Broker::new();
-    let is_ahead = |it: &Broker| it.freshness.is_ahead_of(it.now, PEER.broker, SESSION_TIMEOUT);
-    let declaration = Declaration { began: broker.now, is_repeat: false };
-    broker.tick();
-    assert!(!is_ahead(&broker));
-    assert!(broker.freshness.waits_for(broker.now, PEER, declaration));
-    assert!(is_ahead(&broker), "a lease must not outlast the wait");
-    broker.declaration_time(false, None);
-    broker.run(GAP);
-    assert!(is_ahead(&broker));
-
-    broker.seen.peers = vec![OTHER];
-    broker.tick();
-    assert!(!is_ahead(&broker));
-    broker.freshness.begin(Declaration { began: broker.now, is_repeat: false }, vec![OTHER]);
-    assert!(is_ahead(&broker));
-    broker.seen.session = SessionState::Disconnected;
-    broker.tick();
-    assert!(!is_ahead(&broker));
+    assert_eq!(broker.freshness.peers_to_await(vec![OTHER]), [OTHER]);
 }
 
 /// The peer would otherwise end its hold, and be skipped a moment later.
@@ -376,31 +352,4 @@ fn unregistered_peer_is_listed_as_left_behind_until_it_falls_silent() {
     assert_eq!(broker.freshness.peers_left_behind(), [OTHER.broker]);
     broker.run(SESSION_TIMEOUT);
     assert_eq!(broker.freshness.peers_left_behind(), []);
-}
-
-#[test]
-fn broker_without_the_coordinator_is_left_behind_once_an_older_peer_has_skipped_it() {
-    let mut broker = Broker::disconnected();
-    broker.run(4 * SESSION_TIMEOUT);
-    assert!(broker.freshness.away_for(broker.now) >= Some(4 * SESSION_TIMEOUT));
-    broker.freshness.on_older_answer(broker.now, false);
-    assert!(broker.routes(), "an outage for all sends no client away");
-
-    broker.freshness.on_older_answer(broker.now, true);
-    assert_eq!(broker.freshness.role(), BrokerRole::LeftBehind);
-    broker.run(RETURN_AFTER);
-    assert!(broker.routes(), "no peer answers any longer");
-}
-
-#[test]
-fn skip_by_an_older_peer_holds_a_connected_broker_only_briefly() {
-    let mut broker = Broker::new();
-    assert_eq!(broker.freshness.away_for(broker.now), None);
-    broker.freshness.on_skipped(broker.now);
-    assert!(!broker.routes());
-    broker.run(HOLD_MAX / 2);
-    broker.freshness.on_skipped(broker.now);
-    broker.freshness.on_older_answer(broker.now, true);
-    broker.run(HOLD_MAX / 2);
-    assert!(broker.routes());
 }

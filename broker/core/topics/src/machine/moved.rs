@@ -41,7 +41,7 @@ impl Machine {
 
     /// Whether [`Machine::add_moved_session`] has built this state. One from a log has a time.
     #[must_use]
-    pub fn is_built_for_move(&self) -> bool {
+    pub(super) fn is_built_for_move(&self) -> bool {
         self.state.now_ms == 0 && self.state.sessions.values().any(|session| is_moved(session))
     }
 

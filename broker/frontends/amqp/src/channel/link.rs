@@ -38,14 +38,10 @@ pub(super) struct LinkChannel {
 impl Channel {
     pub(super) fn select_link(&mut self, name: &str, cx: &mut Context) -> Result<(), Exception> {
         let name = CursorName::new(name).map_err(|error| precondition(error.to_string()))?;
-        let enabled = cx.client.service.catalog.supports_links();
-        if enabled {
-            let link =
-                LinkChannel { name, session: 0, next: None, is_halted: false, wake_at: None };
-            self.link = Some(Box::new(link));
-            cx.outbound.serve_link();
-        }
-        self.reply(Method::LinkSelectOk { enabled }, false, cx)
+        let link = LinkChannel { name, session: 0, next: None, is_halted: false, wake_at: None };
+        self.link = Some(Box::new(link));
+        cx.outbound.serve_link();
+        self.reply(Method::LinkSelectOk { enabled: true }, false, cx)
     }
 
     pub(super) fn selected_link(&mut self) -> Result<&mut LinkChannel, Exception> {

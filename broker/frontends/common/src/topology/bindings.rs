@@ -3,7 +3,6 @@
 
 use bellwether_admission::AdmittedRequest;
 use bellwether_amqp::{Exception, Method, ReplyCode, Table, binding_arguments};
-use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
 use bellwether_protocol::arguments::Arguments;
 use bellwether_protocol::client::{Binding, Destination, Request};
 use bellwether_protocol::error::ErrorCode;
@@ -57,14 +56,12 @@ impl Client {
         binding: Binding,
         arguments: &Table,
     ) -> Result<(), Exception> {
-        let Some(mut binding) = self.resolve(binding, arguments).await? else { return Ok(()) };
+        let Some(binding) = self.resolve(binding, arguments).await? else { return Ok(()) };
         let catalog = &self.service.catalog;
         let topology = &self.service.topology;
         if let Some(queue) = binding.destination.queue().and_then(|name| self.deferred_queue(name))
         {
             self.finish_create(queue, Some(&binding)).await?;
-        } else {
-            binding = catalog.binding_to_store(&self.host, binding);
         }
         if catalog.has_binding(&self.host, &binding) {
             self.ensure_current().await?;
@@ -109,30 +106,17 @@ impl Client {
         arguments: &Table,
     ) -> Result<Option<Binding>, Exception> {
         let missing = |name: &str| not_found("exchange", name, &self.host);
-        let has_older_broker = || {
-            let live = self.service.catalog.live_brokers();
-            live.iter().any(|broker| broker.feature_level < FEATURE_LEVEL_REQUEUE_CAUSES)
-        };
         let source = self.find_exchange(&binding.exchange).await?;
         let (source, _) = source.ok_or_else(|| missing(binding.exchange.as_str()))?;
         match &binding.destination {
             // The bind writes such a queue together with its binding.
             Destination::Queue(name) if self.deferred_queue(name).is_some() => {}
             Destination::Queue(name) => drop(self.usable_queue(name).await?),
-            // An older broker cannot store such a binding. It routes nothing.
-            Destination::Exchange(name) if *name == binding.exchange && has_older_broker() => {
-                return Ok(None);
-            }
             Destination::Exchange(name) => {
                 self.find_exchange(name).await?.ok_or_else(|| missing(name.as_str()))?;
             }
         }
-        let mut arguments = arguments.clone();
-        if arguments.get(BOUND_FROM).is_some() && !self.service.catalog.supports_links() {
-            // An older broker could not unbind it.
-            arguments.remove(BOUND_FROM);
-        }
-        let arguments = binding_arguments(source.kind, &arguments)?;
+        let arguments = binding_arguments(source.kind, arguments)?;
         Ok(arguments.map(|arguments| Binding { arguments, ..binding }))
     }
 }

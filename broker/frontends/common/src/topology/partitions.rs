@@ -10,7 +10,7 @@ use bellwether_admission::Admission;
 use bellwether_cluster::metadata::{
     Catalog, Declarations, Unless, is_same_deduplication, is_same_stream,
 };
-use bellwether_coordinator::records::{AmqpDeclaration, FEATURE_LEVEL_PARTITIONS, QueueDefinition};
+use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::{Binding, ExchangeKind, QueueOptions, Request};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::QueueId;
@@ -87,7 +87,6 @@ impl<'a> Partitions<'a> {
                 join_all(confirms).await;
                 return Ok(false);
             }
-            self.require_support("partitioned streams").await?;
             let mut created = Created::default();
             let result = match self.create_parts(wanted, &mut created).await {
                 Ok(()) => Ok(true),
@@ -162,16 +161,6 @@ impl<'a> Partitions<'a> {
             }
         }
         page
-    }
-
-    /// Ensures that no broker without partitions and group members is live or can join.
-    pub(super) async fn require_support(&self, what: &str) -> Result<(), ErrorBody> {
-        if self.catalog().supports_partitions() {
-            return Ok(());
-        }
-        let deadline = Instant::now() + COORDINATOR_WAIT;
-        let features = self.declarations().features();
-        Box::pin(features.require_level(FEATURE_LEVEL_PARTITIONS, what, deadline)).await
     }
 
     fn admit_parts(&self, wanted: &PartitionedDeclaration) -> Result<(), ErrorBody> {

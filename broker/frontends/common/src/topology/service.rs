@@ -305,7 +305,7 @@ impl Topology {
     }
 
     /// Allocates the id of a reply queue on this broker, to which every other broker can route.
-    pub async fn new_reply_queue_id(&self, host: &VirtualHost) -> Result<QueueId, ErrorBody> {
+    pub async fn new_reply_queue_id(&self, host: &VirtualHost) -> QueueId {
         // A broker that lacked the registration would take the queue for deleted, and drop replies.
         self.confirm_versions(self.catalog().registration_versions()).await;
         self.catalog().new_reply_queue_id(host)

@@ -154,7 +154,6 @@ impl Client {
     ) -> Result<Membership, ErrorBody> {
         self.admission.consume_queue(stream.1)?;
         let member = GroupMember { rank: (next_rank(), self.rank), chooses_offset: true };
-        self.partitioned().require_support("single active consumers of streams").await?;
         let terms = ReadTerms {
             reader: rand::random(),
             start: StreamPosition::First,

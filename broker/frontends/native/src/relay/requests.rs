@@ -96,18 +96,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 }
                 Ok(Response::Done)
             }),
-            RelayRequest::NoteSkipped { brokers, .. } => self.answer_later(id, async move {
-                if let Some(relay) = &service.relay {
-                    relay.note_skipped(&service.catalog, &brokers);
-                }
-                Ok(Response::Done)
-            }),
-            RelayRequest::CheckSkipped { broker, within_ms } => self.answer_later(id, async move {
-                if let Some(relay) = &service.relay {
-                    relay.check_not_skipped(broker, Duration::from_millis(within_ms))?;
-                }
-                Ok(Response::Done)
-            }),
             RelayRequest::CheckPeer { from, role } => self.answer_later(id, async move {
                 let missing =
                     || ErrorBody::not_done(ErrorCode::Internal, "this broker has no relay");

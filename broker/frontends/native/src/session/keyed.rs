@@ -34,15 +34,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
     }
 
-    /// A permit if every broker can read keyed blocks, and no message can be refused for its key.
+    /// A permit if no message can be refused for its key.
     fn permit_to_stay_keyed(&mut self, frame: &Publish) -> Option<AddressPermit> {
         let (exchange, routing_key) = self.publisher.address_of(frame);
         let permit = self.admission.every_key(exchange, routing_key)?;
-        let needs_option =
-            self.service.declarations.features().option_to_enable(&frame.messages).is_some();
-        let may_stay = self.service.catalog.allows_keyed_records()
-            && !self.waits_for_routes()
-            && !needs_option
+        let may_stay = !self.waits_for_routes()
             && !self.awaits_topic_log(frame)
             && !self.may_delay_for_subscribers(frame);
         may_stay.then_some(permit)

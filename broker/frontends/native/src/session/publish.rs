@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_admission::{AddressPermit, built_in_exchange, record_publish_spans};
-use bellwether_cluster::metadata::MessageOption;
 use bellwether_cluster::stats::{ExchangeCounts, RateMeter};
 use bellwether_protocol::client::BrokerFrame;
 use bellwether_protocol::client::Publish;
@@ -53,8 +52,6 @@ pub(super) struct PublishState {
     parked_bytes: usize,
     /// What the last refresh had written first.
     flushed: Option<Unwritten>,
-    /// The parked publishes are now waiting for a message option to be enabled, not for names.
-    enabling: Option<MessageOption>,
     /// The parked publishes have waited for the delay queue of the topic subscribers.
     awaited_delay_queue: bool,
     awaited_topic_log: bool,
@@ -95,7 +92,6 @@ impl PublishState {
             parked: Vec::new(),
             parked_bytes: 0,
             flushed: None,
-            enabling: None,
             awaited_delay_queue: false,
             awaited_topic_log: false,
             has_met_full_session: false,
@@ -144,8 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 Ok(permit) => self.route(&publish).map(|route| (permit, route)),
                 Err(refusal) => return self.publish_routed(publish, Err(refusal.into())),
             };
-            let option = self.service.declarations.features().option_to_enable(&publish.messages);
-            if route.is_ok() && option.is_none() && !self.awaits_delay_queue(&publish, &route) {
+            if route.is_ok() && !self.awaits_delay_queue(&publish, &route) {
                 return self.publish_routed(publish, route);
             }
             self.refresh_catalog(self.unwritten_target(&publish));
@@ -206,7 +201,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 true => self.admission.imported_block(&publish.messages)?,
                 false => self.admission.block(&mut publish.messages)?,
             };
-            self.service.declarations.features().check_message_options(&publish.messages)?;
             Ok(route)
         });
         let removed_bytes = sent_bytes - publish.messages.len();
@@ -333,15 +327,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         });
     }
 
-    fn enable_option(&mut self, option: MessageOption) {
-        let (declarations, inbox) = (self.service.declarations.clone(), Arc::clone(&self.inbox));
-        self.requests.spawn(async move {
-            declarations.features().enable_option(option, CATALOG_REFRESH_TIMEOUT).await;
-            inbox.add(|events| events.catalog_refreshed = true);
-            Finished::Other
-        });
-    }
-
     fn awaits_delay_queue(
         &self,
         publish: &Publish,
@@ -396,15 +381,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 
     /// Publishes what was parked. A name that is still unknown does not exist.
     pub(super) fn publish_parked(&mut self) {
-        let declarations = &self.service.declarations;
-        let needs = |publish: &Publish| declarations.features().option_to_enable(&publish.messages);
-        // Try to enable an option only once. If that fails, the publishes are refused.
-        let option = self.publishing.parked.iter().filter_map(needs).max();
-        let option = option.filter(|option| Some(*option) > self.publishing.enabling);
-        self.publishing.enabling = option;
-        if let Some(option) = option {
-            return self.enable_option(option);
-        }
         self.publishing.parked_bytes = 0;
         let mut parked = std::mem::take(&mut self.publishing.parked).into_iter();
         while let Some(publish) = parked.next() {

@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
-
 use crate::Service;
 
 /// How long the relay connection of a broker without a coordinator session may be silent. A broker
@@ -18,8 +16,8 @@ const LOCAL_RELAY_SILENCE_MAX: Duration = Duration::from_secs(3600);
 /// What the catalog last showed of that broker. On a client's connection it never expires.
 #[derive(Default)]
 pub(super) struct RelayOrigin {
-    /// Whether the broker's release sends heartbeats often enough to tell it from a frozen one.
-    beats_often: bool,
+    /// A broker that the catalog has never listed may just have registered.
+    was_registered: bool,
     is_expired: bool,
 }
 
@@ -28,11 +26,9 @@ impl RelayOrigin {
     pub fn refresh(&mut self, service: &Service) {
         let Some(origin) = service.relay_origin else { return };
         let live = service.catalog.live_brokers();
-        let record = live.iter().find(|record| record.incarnation.broker == origin);
-        if let Some(record) = record {
-            self.beats_often = record.feature_level >= FEATURE_LEVEL_REQUEUE_CAUSES;
-        }
-        self.is_expired = record.is_none() && self.beats_often;
+        let is_registered = live.iter().any(|record| record.incarnation.broker == origin);
+        self.was_registered |= is_registered;
+        self.is_expired = self.was_registered && !is_registered;
     }
 
     pub fn is_expired(&self) -> bool {

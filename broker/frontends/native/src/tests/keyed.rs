@@ -49,18 +49,11 @@ impl World {
         world
     }
 
-    /// Like `with_events`, with a producer and in a cluster that allows keyed records.
-    async fn with_keyed_records(refunds: QueueLimits) -> World {
+    /// Like `with_events`, with a producer.
+    async fn with_producer_and_events(refunds: QueueLimits) -> World {
         let mut world = World::with_events(refunds).await;
-        world.allow_keyed_records().await;
         world.attach_producer().await;
         world
-    }
-
-    pub(super) async fn allow_keyed_records(&self) {
-        self.test_broker.declarations.features().finalize_upgrade().await.unwrap();
-        let allowed = |input| matches!(input, ShardInput::Brokers(live) if live.keyed_records);
-        self.test_broker.shard.next(|input| allowed(input).then_some(())).await;
     }
 
     /// The next `count` publishes that reach the shard, in their order for each queue.
@@ -88,7 +81,7 @@ impl World {
 
 #[tokio::test]
 async fn consecutive_keys_with_the_same_queues_stay_together() {
-    let mut world = World::with_keyed_records(QueueLimits::default()).await;
+    let mut world = World::with_producer_and_events(QueueLimits::default()).await;
     let keys = ["o.a", "o.b", "o.a", "r.a", "r.b", "o.c"];
     world.send(ClientFrame::Publish(keyed(1, "events", &keys))).await;
     let runs = world.runs(3).await;
@@ -101,20 +94,10 @@ async fn consecutive_keys_with_the_same_queues_stay_together() {
     assert_eq!(world.answer().await, BrokerFrame::Confirmed { producer: PRODUCER, ranges });
 }
 
-#[tokio::test]
-async fn no_keyed_block_leaves_the_connection_before_the_upgrade_is_finalized() {
-    let mut world = World::with_events(QueueLimits::default()).await;
-    world.attach_producer().await;
-    world.send(ClientFrame::Publish(keyed(1, "events", &["o.a", "o.b", "o.b", "o.a"]))).await;
-    let runs = world.runs(3).await;
-    assert!(runs.iter().all(|run| !run.messages.is_keyed()));
-    assert_eq!(runs.iter().map(describe).collect::<Vec<_>>(), ["1 o.a", "2 o.b o.b", "4 o.a"]);
-}
-
 /// G1: storing message 3 would make a resend of message 2 look like a duplicate.
 #[tokio::test]
 async fn an_unknown_queue_fails_its_message_and_the_later_ones() {
-    let mut world = World::with_keyed_records(QueueLimits::default()).await;
+    let mut world = World::with_producer_and_events(QueueLimits::default()).await;
     world.send(ClientFrame::Publish(keyed(1, "", &["orders", "missing", "orders"]))).await;
     assert_eq!(world.failed_publish().await, (2, ErrorCode::NoSuchQueue));
     assert_eq!(world.failed_publish().await, (3, ErrorCode::OutOfSequence));
@@ -123,7 +106,7 @@ async fn an_unknown_queue_fails_its_message_and_the_later_ones() {
 
 #[tokio::test]
 async fn an_unexpected_route_fails_its_message_and_the_later_ones() {
-    let mut world = World::with_keyed_records(QueueLimits::default()).await;
+    let mut world = World::with_producer_and_events(QueueLimits::default()).await;
     let frame = keyed(1, "events", &["o.a", "o.b", "r.a", "o.c"]);
     let route = world.test_broker.catalog.route(&host(), &frame.exchange, &frame.routing_key);
     let Ok(Route::To(orders)) = route else { panic!("{route:?}") };
@@ -135,7 +118,7 @@ async fn an_unexpected_route_fails_its_message_and_the_later_ones() {
 
 #[tokio::test]
 async fn an_unroutable_mandatory_message_fails_alone_and_names_its_key() {
-    let mut world = World::with_keyed_records(QueueLimits::default()).await;
+    let mut world = World::with_producer_and_events(QueueLimits::default()).await;
     let frame = keyed(1, "events", &["o.a", "unbound", "o.b"]);
     world.send(ClientFrame::Publish(Publish { mandatory: true, ..frame })).await;
     let BrokerFrame::PublishFailed { range, error, .. } = world.answer().await else { panic!() };
@@ -148,28 +131,24 @@ async fn an_unroutable_mandatory_message_fails_alone_and_names_its_key() {
 async fn a_queue_that_rejects_overflow_gets_runs_within_its_limit() {
     let overflow = Overflow::RejectPublish;
     let limits = QueueLimits { max_length: Some(2), overflow, ..QueueLimits::default() };
-    let mut world = World::with_keyed_records(limits).await;
+    let mut world = World::with_producer_and_events(limits).await;
     world.send(ClientFrame::Publish(keyed(1, "events", &["r.a", "r.b", "r.b"]))).await;
     assert_eq!(world.described_runs(3).await, ["1 r.a", "2 r.b", "3 r.b"]);
 }
 
-/// G5. The first message with a TTL is parked until the coordinator has answered.
+/// G5. A publish to an unknown name is parked until the catalog has caught up.
 #[tokio::test]
 async fn keyed_messages_wait_behind_a_parked_publish() {
-    let mut world = World::with_keyed_records(QueueLimits::default()).await;
-    let mut expiring = MessageBlock::builder();
-    expiring.push_with_properties(None, b"o.a", Properties { ttl_ms: Some(60_000), priority: 0 });
-    let parked = Publish { messages: expiring.finish(), ..keyed(1, "events", &["o.a"]) };
-    assert!(world.test_broker.declarations.features().option_to_enable(&parked.messages).is_some());
-    world.client.feed(ClientFrame::Publish(parked)).await.unwrap();
+    let mut world = World::with_producer_and_events(QueueLimits::default()).await;
+    world.client.feed(one_message(1, "missing")).await.unwrap();
     world.send(ClientFrame::Publish(keyed(2, "events", &["o.b", "o.c"]))).await;
-    assert_eq!(world.described_runs(3).await, ["1 o.a", "2 o.b", "3 o.c"]);
+    assert_eq!(world.failed_publish().await, (1, ErrorCode::NoSuchQueue));
+    assert_eq!(world.failed_publish().await, (2, ErrorCode::OutOfSequence));
 }
 
 #[tokio::test]
 async fn an_importer_keeps_each_key_and_ignores_the_bindings() {
     let mut world = World::with_events(QueueLimits::default()).await;
-    world.allow_keyed_records().await;
     let (name, queue) = ("import".parse().unwrap(), queue("orders"));
     world
         .done(Request::Amqp(AmqpRequest::AttachImporter { producer: PRODUCER, name, queue }))

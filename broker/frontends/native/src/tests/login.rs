@@ -625,7 +625,6 @@ async fn a_keyed_publish_needs_the_permission_for_its_exchange_or_for_each_queue
     let binding = bellwether_protocol::client::Binding::of_queue(events, queue("orders"), key);
     declarations.bind(&host(), &binding).await.unwrap();
     world.test_broker.declare("secret").await;
-    world.allow_keyed_records().await;
     world.permit("alice", Some(permissions("", "orders", ""))).await;
     world.scram("alice", "pencil").await.unwrap();
     world.attach_producer().await;

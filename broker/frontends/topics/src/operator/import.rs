@@ -106,9 +106,6 @@ impl Import {
                         run `bellwether cluster finalize-upgrade`";
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
         }
-        if saved.is_built_for_move() {
-            super::moved::check_versions(&self.log)?;
-        }
         let compare = move |machine: &Machine| {
             check_none_is_hidden(&saved, machine)?;
             saved.missing_from(machine).map(Box::new).map_err(invalid)

@@ -14,9 +14,6 @@ use bellwether_topics::{Content, Machine, headers};
 
 use crate::{TopicLog, compaction};
 
-/// The releases that have MQTT, and cannot move its sessions.
-const OLDER_RELEASES: [&str; 4] = ["0.1.3", "0.1.4", "0.1.5", "0.1.6"];
-
 const NO_SESSION: &str = "no session with this client id was imported from RabbitMQ, or it has \
     expired or had a clean start since; import the definitions again, or use --exclude";
 const FULL: &str = "the MQTT session has no room; wait for its device, or raise the limits that \
@@ -25,7 +22,6 @@ const FULL: &str = "the MQTT session has no room; wait for its device, or raise 
 pub(super) async fn append(log: Option<TopicLog>, message: MovedMessage) -> Result<(), ErrorBody> {
     let no_session = || ErrorBody::not_done(ErrorCode::NotAllowed, NO_SESSION);
     let log = log.ok_or_else(no_session)?;
-    check_versions(&log)?;
     check_sparkplug(&log, &message.topic)?;
     let content = compaction::carried(content_of(&message)?)?;
     let drops = |machine: &Machine| machine.drops_of_moved_session(&message.client_id);
@@ -39,17 +35,6 @@ pub(super) async fn append(log: Option<TopicLog>, message: MovedMessage) -> Resu
         return Err(ErrorBody::unknown(ErrorCode::LimitReached, FULL));
     }
     Ok(())
-}
-
-/// A broker of release 0.1.6 would deliver a message under the queue's name, and would add no
-/// subscription to an existing session.
-pub(super) fn check_versions(log: &TopicLog) -> Result<(), ErrorBody> {
-    let brokers = log.hub.service.catalog.live_brokers();
-    if !brokers.iter().any(|broker| OLDER_RELEASES.contains(&broker.version.as_str())) {
-        return Ok(());
-    }
-    let text = "a broker is older than 0.1.7; finish the upgrade before moving sessions";
-    Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
 }
 
 /// Without the setting, the applications' later messages would not reach the device.

@@ -78,13 +78,3 @@ async fn the_highest_operator_policy_lowers_limits_until_it_is_deleted() {
         assert_eq!(in_effect(), (Some(length), Some(1_000)));
     }
 }
-
-#[tokio::test]
-async fn no_limit_is_set_while_an_older_broker_is_live() {
-    let broker = TestBroker::new().await;
-    let feature_level = FEATURE_LEVEL_TENANT_LIMITS - 1;
-    register_with(&*broker.session, BrokerRecord { feature_level, ..record(incarnation_of(2)) })
-        .await;
-    broker.until("the older broker is live", |catalog| catalog.members().len() == 2).await;
-    assert_eq!(set_limits(&broker, json!({"max-queues": 2})).await, Err(ErrorCode::NotAllowed));
-}

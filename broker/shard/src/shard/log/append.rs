@@ -35,9 +35,8 @@ impl ReplicatedLog {
 
     /// Whether this queue's leaders write `Consumers` records. An ephemeral queue has only one
     /// leader.
-    pub fn logs_consumers(&self, ctx: &ShardContext) -> bool {
-        self.machine.logged_consumers().is_some()
-            || ctx.brokers.consumer_records && QueueKind::of(self.id).is_replicated()
+    pub fn logs_consumers(&self) -> bool {
+        self.machine.logged_consumers().is_some() || QueueKind::of(self.id).is_replicated()
     }
 
     /// Whether dead letters are waiting, including uncommitted ones that the last consumer rejected
@@ -85,7 +84,7 @@ impl ReplicatedLog {
 
     /// The window for `record`, which is about to be appended at `base`.
     fn window_for(&mut self, ctx: &ShardContext, base: Offset, record: &Record) -> DeliveryWindow {
-        if base == Offset(0) && self.logs_consumers(ctx) {
+        if base == Offset(0) && self.logs_consumers() {
             return DeliveryWindow::NEW_QUEUE;
         }
         // An unclean election may have lost the batches that allowed a delivery (guarantee G5).

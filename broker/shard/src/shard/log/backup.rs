@@ -138,17 +138,10 @@ impl ReplicatedLog {
     /// Needs the lease, because a deposed leader could vouch for a pause that its successor ended.
     pub fn check_serves_backups(&self, ctx: &ShardContext) -> Result<(), ErrorBody> {
         self.check_leads(ctx)?;
-        // `Backup` records have the same metadata format as `Clock` records.
-        match ctx.brokers.clock_records {
-            None => Err(self.not_leader(ctx)),
-            Some(false) => {
-                let text = "the cluster's upgrade is not finalized; upgrade all brokers, then run \
-                            `bellwether cluster finalize-upgrade`";
-                Err(ErrorBody::not_done(ErrorCode::UnsupportedVersion, text))
-            }
-            Some(true) if self.term().lease().is_valid(ctx.now) => Ok(()),
-            Some(true) => Err(no_lease_error(self.name().as_str())),
+        if !self.term().lease().is_valid(ctx.now) {
+            return Err(no_lease_error(self.name().as_str()));
         }
+        Ok(())
     }
 
     /// Extends a pause, or fails if it has ended.

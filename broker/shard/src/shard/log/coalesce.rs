@@ -24,12 +24,11 @@ const COALESCED_BYTES_MAX: usize = 64 * 1024;
 pub(crate) type FollowingPublishes = Peekable<vec::IntoIter<QueuePublish>>;
 
 /// Appends the following publishes to `head` for as long as the queue would admit them in the same
-/// way. `head` must be admitted and entirely new. With `mix_keys`, their routing keys may differ.
+/// way. `head` must be admitted and entirely new. Their routing keys may differ.
 /// Returns the waiters of the merged publishes.
 pub(crate) fn coalesce(
     head: &mut QueuePublish,
     following: &mut FollowingPublishes,
-    mix_keys: bool,
     may_join: impl Fn(&QueuePublish) -> bool,
 ) -> Vec<Waiter> {
     // Sequence number 1 tells replicas that an expired producer has restarted, so it must appear in
@@ -39,7 +38,7 @@ pub(crate) fn coalesce(
     let (mut blocks, mut waiters) = (Vec::new(), Vec::new());
     while let Some(next_last) = following.peek().and_then(last_seq)
         && let Some(next) = following.next_if(|next| {
-            let fits = size.plus(head, next).fits(mix_keys);
+            let fits = size.plus(head, next).fits();
             fits && is_compatible(head, next) && follows(last, next) && may_join(next)
         })
     {
@@ -81,9 +80,9 @@ impl RecordSize {
         }
     }
 
-    fn fits(self, mix_keys: bool) -> bool {
+    fn fits(self) -> bool {
         let keys_fit = self.messages <= KEYED_MESSAGES_MAX && self.keys <= KEYS_BYTES_MAX;
-        self.bytes <= COALESCED_BYTES_MAX && (!self.is_keyed || mix_keys && keys_fit)
+        self.bytes <= COALESCED_BYTES_MAX && (!self.is_keyed || keys_fit)
     }
 }
 

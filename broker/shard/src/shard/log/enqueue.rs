@@ -37,7 +37,7 @@ impl ReplicatedLog {
         publish: &QueuePublish,
         skip: u32,
     ) -> Offset {
-        if self.needs_screening(ctx, publish) {
+        if self.needs_screening(publish) {
             return self.enqueue_screened(ctx, publish, skip);
         }
         let enqueue = self.enqueue_record(ctx, publish, skip);

@@ -16,7 +16,6 @@ use bellwether_protocol::names::{ProducerName, QueueName};
 use bellwether_protocol::saved::{DepartureReason, SavedPage, SavedRun, SavedState};
 use bytes::Bytes;
 
-use super::screening::check_key_records;
 use super::{Arrival, ReplicatedLog};
 use crate::names::QueueKind;
 use crate::shard::context::ShardContext;
@@ -51,8 +50,7 @@ impl ReplicatedLog {
         let now_ms = self.enqueue_time(ctx);
         self.update_key_window(ctx);
         let mut earliest_ms = if is_stream { self.machine.earliest_import_ms() } else { 0 };
-        let states =
-            page.0.iter().map(|run| self.state_of(ctx, &run.state, targets, now_ms)).collect();
+        let states = page.0.iter().map(|run| self.state_of(&run.state, targets, now_ms)).collect();
         let first_seq = match self.transfer_record(ctx, Vec::new(), Vec::new()) {
             Record::Transfer(transfer) => transfer.first,
             _ => Seq(1),
@@ -70,10 +68,10 @@ impl ReplicatedLog {
             }
             let stays = run.state.departure.is_none();
             let mut enqueue = self.enqueue_of(ctx, run, time_ms);
-            if stays && self.key_settings(ctx).is_some() {
+            if stays && self.key_settings().is_some() {
                 self.add_restored_keys(&mut enqueue);
             }
-            self.add_restore_as_origin(ctx, &mut enqueue);
+            self.add_restore_as_origin(&mut enqueue);
             self.append_restored(ctx, &Record::Enqueue(enqueue));
         }
         Ok(stored + count)
@@ -91,7 +89,6 @@ impl ReplicatedLog {
         self.check_import_is_committed()?;
         self.renew_pause(ctx, RESTORE_HOLDER)?;
         self.check_accepts_import(ctx)?;
-        check_key_records(ctx)?;
         let time_ms = self.enqueue_time(ctx);
         self.update_key_window(ctx);
         let offset_ms = self.clock_offsets().current().offset_ms;
@@ -158,14 +155,12 @@ impl ReplicatedLog {
 
     fn state_of(
         &self,
-        ctx: &ShardContext,
         saved: &SavedState,
         ids: &BTreeMap<QueueName, QueueId>,
         now_ms: u64,
     ) -> MessageState {
         let Some(departure) = &saved.departure else {
-            let is_readable = !ctx.brokers.membership.has_older_brokers;
-            if saved.is_marked_redelivered() && is_readable {
+            if saved.is_marked_redelivered() {
                 return MessageState::Redelivered;
             }
             let retry_ms = saved.retry_ms.map(|at| self.deadline_ms(at)).filter(|at| *at > now_ms);

@@ -41,7 +41,7 @@ impl ReplicatedLog {
         if !may_append {
             return;
         }
-        let window = self.wanted_key_window(ctx, self.reviewed_keys_max(ctx));
+        let window = self.wanted_key_window(self.reviewed_keys_max(ctx));
         let time_ms = self.next_time(ctx);
         if window != logged || self.machine.has_expired_keys(time_ms) {
             self.append_key_window(ctx, window);
@@ -52,22 +52,19 @@ impl ReplicatedLog {
     pub(super) fn update_key_window(&mut self, ctx: &mut ShardContext) {
         let logged = self.machine.key_window();
         let max = if logged.keys_max > 0 { logged.keys_max } else { keys_max(ctx) };
-        let window = self.wanted_key_window(ctx, max);
+        let window = self.wanted_key_window(max);
         if window != logged {
             self.append_key_window(ctx, window);
         }
     }
 
-    /// The queue's settings, once every broker can read the records. A logged window proves that,
-    /// even before this broker has read the metadata format.
-    pub(super) fn key_settings(&self, ctx: &ShardContext) -> Option<&Deduplication> {
-        let settings = self.definition.behavior.deduplication.as_ref()?;
-        (ctx.brokers.source_records || self.machine.key_window().keys_max > 0).then_some(settings)
+    pub(super) fn key_settings(&self) -> Option<&Deduplication> {
+        self.definition.behavior.deduplication.as_ref()
     }
 
-    fn wanted_key_window(&self, ctx: &ShardContext, keys_max: u64) -> KeyWindow {
+    fn wanted_key_window(&self, keys_max: u64) -> KeyWindow {
         let behavior = &self.definition.behavior;
-        let Some(settings) = self.key_settings(ctx) else { return KeyWindow::default() };
+        let Some(settings) = self.key_settings() else { return KeyWindow::default() };
         let without_ttl = if settings.size.is_some() { KeyWindow::ENDLESS } else { 0 };
         KeyWindow {
             follows_messages: !QueueKind::of(self.id).is_stream() && !behavior.is_delay_queue,

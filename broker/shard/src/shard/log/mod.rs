@@ -70,7 +70,7 @@ use snapshot::SnapshotFetch;
 use space::SpaceShortage;
 use status::ElectionTrigger;
 pub use takeover::RELAY_WAIT_MAX;
-pub(super) use takeover::{NATIVE_WAIT_MAX, Presence, TakeoverEnd, TakeoverRules};
+pub(super) use takeover::{NATIVE_WAIT_MAX, Presence, TakeoverEnd};
 use term::Term;
 use tokio::sync::oneshot;
 

@@ -93,7 +93,7 @@ impl ReplicatedLog {
 
     /// The last enqueues of the deleted source queues. `None` if no search is due.
     fn review_sources(&mut self, ctx: &mut ShardContext) -> Option<Vec<Offset>> {
-        if !ctx.brokers.source_records || self.machine.sources() < PRODUCERS_MIN {
+        if self.machine.sources() < PRODUCERS_MIN {
             return None;
         }
         let now_ms = self.next_time(ctx);

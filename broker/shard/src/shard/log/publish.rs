@@ -146,7 +146,7 @@ impl ReplicatedLog {
             .check_messages(self, ctx, publish)
             .map_err(|error| retryable_for_amqp(error, publish.producer.as_ref()))?;
         match &publish.ids {
-            Some(ids) => self.check_ids(ctx, ids, &publish.messages),
+            Some(ids) => self.check_ids(ids, &publish.messages),
             None => Ok(()),
         }
     }
@@ -202,7 +202,7 @@ impl ReplicatedLog {
         // The publishes that join skip steps 3 to 6, and `coalesce` takes only new ones.
         let may_join = |publish: &QueuePublish| self.rules.may_coalesce(self, ctx, publish);
         let joined = match may_join(&publish) {
-            true => coalesce(&mut publish, following, ctx.brokers.keyed_records, may_join),
+            true => coalesce(&mut publish, following, may_join),
             false => Vec::new(),
         };
         let end = self.enqueue(ctx, &publish, 0);

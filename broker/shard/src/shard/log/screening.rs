@@ -54,7 +54,6 @@ impl ReplicatedLog {
     /// Replaces only the fence that was announced as the previous one. Otherwise a late request
     /// could let a publisher pass again that a newer fence has shut out.
     fn append_fence(&mut self, ctx: &mut ShardContext, fence: Fence) -> Result<(), ErrorBody> {
-        check_key_records(ctx)?;
         if !self.is_serving() || !self.may_append() {
             return Err(self.not_leader(ctx));
         }
@@ -81,11 +80,9 @@ impl ReplicatedLog {
     /// stream cannot remember.
     pub(super) fn check_ids(
         &self,
-        ctx: &ShardContext,
         ids: &PublishingIds,
         messages: &MessageBlock,
     ) -> Result<(), ErrorBody> {
-        check_key_records(ctx)?;
         if ids.messages() != u64::from(messages.count()) || messages.count() > RECORD_MESSAGES_MAX {
             let text = format!(
                 "publishing ids must cover all messages of a publish, at most {RECORD_MESSAGES_MAX}"
@@ -125,8 +122,8 @@ impl ReplicatedLog {
         Some(marker.with_recall(ctx.recalls_header_keys))
     }
 
-    pub(super) fn needs_screening(&self, ctx: &ShardContext, publish: &QueuePublish) -> bool {
-        self.key_settings(ctx).is_some() || publish.ids.is_some()
+    pub(super) fn needs_screening(&self, publish: &QueuePublish) -> bool {
+        self.key_settings().is_some() || publish.ids.is_some()
     }
 
     pub(super) fn has_only_duplicates(
@@ -134,7 +131,7 @@ impl ReplicatedLog {
         ctx: &mut ShardContext,
         publish: &QueuePublish,
     ) -> bool {
-        if !self.needs_screening(ctx, publish) || publish.messages.count() > RECORD_MESSAGES_MAX {
+        if !self.needs_screening(publish) || publish.messages.count() > RECORD_MESSAGES_MAX {
             return false;
         }
         let time_ms = self.enqueue_time(ctx);
@@ -162,18 +159,16 @@ impl ReplicatedLog {
     }
 
     /// Stores the publisher for the queues that screen the messages later.
-    pub fn add_origin(&self, ctx: &ShardContext, publish: &QueuePublish, enqueue: &mut Enqueue) {
-        if ctx.brokers.source_records
-            && let Some(origin) = submission(&self.definition, publish, enqueue.time_ms).origin()
-        {
+    pub fn add_origin(&self, publish: &QueuePublish, enqueue: &mut Enqueue) {
+        if let Some(origin) = submission(&self.definition, publish, enqueue.time_ms).origin() {
             enqueue.screening.get_or_insert_default().origin = Some(origin);
         }
     }
 
     /// In a delay queue, makes a restored message arrive. The backup lacks its publisher, who may
     /// have held the only other copy (G26).
-    pub(super) fn add_restore_as_origin(&self, ctx: &ShardContext, enqueue: &mut Enqueue) {
-        if self.definition.behavior.is_delay_queue && ctx.brokers.source_records {
+    pub(super) fn add_restore_as_origin(&self, enqueue: &mut Enqueue) {
+        if self.definition.behavior.is_delay_queue {
             let origin = Sender { role: Role::Restore, ..Sender::default() };
             enqueue.screening.get_or_insert_default().origin = Some(origin);
         }
@@ -235,7 +230,7 @@ impl ReplicatedLog {
             enqueue.attributes.clear();
             return self.append(ctx, &Record::Keys(KeyRecord::Dropped(Box::new(enqueue))));
         }
-        self.add_origin(ctx, publish, &mut enqueue);
+        self.add_origin(publish, &mut enqueue);
         self.append_enqueue(ctx, enqueue)
     }
 }
@@ -253,16 +248,6 @@ fn report_duplicates(publish: &QueuePublish, mut first: u64, is_new: &[bool]) {
     for part in ranges.chunks(REPORT_RANGES_MAX) {
         publish.origin.duplicates(publish.token, part.to_vec());
     }
-}
-
-/// Refuses records that a broker of an earlier release could not read.
-pub(super) fn check_key_records(ctx: &ShardContext) -> Result<(), ErrorBody> {
-    if ctx.brokers.source_records {
-        return Ok(());
-    }
-    let text = "deduplication keys and publishing ids need a finalized upgrade; upgrade all \
-                brokers, then run `bellwether cluster finalize-upgrade`";
-    Err(ErrorBody::not_done(ErrorCode::UnsupportedVersion, text))
 }
 
 fn submission<'a>(

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
 use bellwether_log::Attached;
 use bellwether_protocol::ids::{BrokerIncarnation, Epoch};
 
@@ -23,15 +22,6 @@ pub const NATIVE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long a broker that keeps its session and accepts connections has to answer.
 pub const RELAY_WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// How a kind of queue is taken over.
-#[derive(Clone, Copy)]
-pub(crate) struct TakeoverRules {
-    /// Whether every broker that may have led such a queue has kept its `Consumers` record current.
-    pub trusts_log: fn(&ShardContext) -> bool,
-    /// How long native consumers have to return if the log does not name them.
-    pub unlogged_wait: Duration,
-}
 
 /// How a takeover has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,29 +62,25 @@ pub(super) struct Takeover {
 
 impl ReplicatedLog {
     /// Starts the takeover, unless no earlier leader can have had consumers.
-    pub fn begin_takeover(&mut self, ctx: &ShardContext, rules: TakeoverRules) {
+    pub fn begin_takeover(&mut self, ctx: &ShardContext, unlogged_wait: Duration) {
         let logged = self.machine().logged_consumers();
         let epoch = self.term().epoch();
         // Attaches that arrive before `deliver_from` are held, so the short wait runs meanwhile.
         let since =
             if logged.is_some() { self.term().deliver_from().max(ctx.now) } else { ctx.now };
-        let logged = logged.filter(|_| (rules.trusts_log)(ctx));
         let Some(me) = ctx.incarnation else { return };
         if epoch <= Epoch(1) || logged == Some(Attached::default()) {
             return;
         }
         let mut relays = Vec::new();
         if logged.is_none_or(|logged| logged.relayed) {
-            let live = ctx.brokers.brokers.iter();
-            let capable = live.filter(|one| one.feature_level >= FEATURE_LEVEL_REQUEUE_CAUSES);
-            relays.extend(capable.map(|one| one.incarnation));
+            relays.extend(ctx.brokers.brokers.iter().map(|one| one.incarnation));
         }
         for broker in &relays {
             ctx.environment.relays.await_consumers(*broker, self.id(), me, epoch);
         }
         let natives = logged.map(|logged| logged.native);
         let returned = BTreeSet::new();
-        let unlogged_wait = rules.unlogged_wait;
         if let Some(term) = &mut self.term {
             term.takeover = Some(Takeover {
                 since,
@@ -198,7 +184,7 @@ impl ReplicatedLog {
     /// The consumers that are present, or may still return from the previous leader. `None` while
     /// the latter are unknown, or while nothing may be logged.
     pub fn loggable_consumers(&self, ctx: &ShardContext, presence: Presence) -> Option<Attached> {
-        if !self.is_serving() || !self.may_append() || !self.logs_consumers(ctx) {
+        if !self.is_serving() || !self.may_append() || !self.logs_consumers() {
             return None;
         }
         let Presence { natives, returning, has_relayed, expects_more } = presence;

@@ -56,10 +56,9 @@ impl ReplicatedLog {
         }
     }
 
-    /// Appends the offset if it has changed. Until the upgrade is final, only this leader knows it.
+    /// Appends the offset if it has changed.
     pub fn append_clock_offset(&mut self, ctx: &mut ShardContext) {
         if self.clock.unlogged().is_some()
-            && ctx.brokers.clock_records == Some(true)
             && self.may_append()
             && let Some(offset) = self.clock.unlogged().take()
         {
@@ -73,14 +72,6 @@ impl ReplicatedLog {
 
     /// The log time of new messages. No later jump of the clock ages them.
     pub(super) fn enqueue_time(&mut self, ctx: &mut ShardContext) -> u64 {
-        // Without `Clock` records the next leader adds the downtime in any case, so an undisputed
-        // clock is the best estimate of it.
-        if self.clock.is_floating()
-            && ctx.brokers.clock_records == Some(false)
-            && !ctx.environment.cluster_time.is_disputed()
-        {
-            self.clock.synchronize(ctx.now, Timeline::new(ctx.now, ctx.time_ms));
-        }
         self.fix_clock(ctx);
         self.next_time(ctx)
     }

@@ -19,7 +19,6 @@ use tracing::{info, warn};
 use super::group::{Group, HANDOVER_TIMEOUT, Verdict};
 use super::service::Readers;
 use crate::shard::context::ShardContext;
-use crate::shard::feature_level::tracks_readers;
 use crate::shard::input::ConsumerKey;
 use crate::shard::log::{NATIVE_WAIT_MAX, ReplicatedLog, SettleId, Waiter};
 
@@ -74,13 +73,9 @@ impl Entry {
     }
 
     /// The cursor to append, if it differs from the last one.
-    fn take_change(&mut self, ctx: &ShardContext) -> Option<Cursor> {
-        let mut cursor = self.cursor.clone();
-        // Until every broker can read gaps, only this leader knows them.
-        if !tracks_readers(ctx) {
-            cursor.acked.clear();
-        }
-        (self.stored.as_ref() != Some(&cursor)).then(|| self.stored.insert(cursor).clone())
+    fn take_change(&mut self) -> Option<Cursor> {
+        let is_changed = self.stored.as_ref() != Some(&self.cursor);
+        is_changed.then(|| self.stored.insert(self.cursor.clone()).clone())
     }
 
     /// Whether it counts an offset from `end` on as finished.
@@ -284,7 +279,7 @@ impl Cursors {
                 reader.advance(&mut entry.cursor);
                 settles.extend(reader.take_unconfirmed().map(|number| (key, number)));
             }
-            if let Some(cursor) = entry.take_change(ctx) {
+            if let Some(cursor) = entry.take_change() {
                 changes.push((name, Some(cursor)));
             }
         }
@@ -523,7 +518,7 @@ impl Cursors {
             return;
         };
         entry.cursor.hold(reader.id(), entry.replays);
-        if let Some(cursor) = entry.take_change(ctx) {
+        if let Some(cursor) = entry.take_change() {
             let record = Record::Cursors(vec![(name.clone(), Some(cursor))]);
             self.stored_end = log.append(ctx, &record);
         }

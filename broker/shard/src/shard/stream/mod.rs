@@ -26,15 +26,13 @@ pub(super) use follower::FollowerReads;
 pub(super) use remote_readers::answer_report;
 
 use super::context::ShardContext;
-use super::feature_level::tracks_readers;
 use super::input::QueuePublish;
-use super::log::{NATIVE_WAIT_MAX, PublishRules, ReplicatedLog, TakeoverRules, retryable_for_amqp};
+use super::log::{NATIVE_WAIT_MAX, PublishRules, ReplicatedLog, retryable_for_amqp};
 use super::service::KindBehavior;
 
 pub(super) static STREAM: KindBehavior = KindBehavior {
     publish_rules: &StreamRules,
-    // Under release 0.1.2, the log of a stream always says that it has no readers.
-    takeover_rules: TakeoverRules { trusts_log: tracks_readers, unlogged_wait: NATIVE_WAIT_MAX },
+    unlogged_wait: NATIVE_WAIT_MAX,
     new_service: |_| Box::new(service::Stream::default()),
 };
 

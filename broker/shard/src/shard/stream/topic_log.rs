@@ -4,7 +4,6 @@
 //! leader stores that as its address, because the messages of all protocols, links and dead letters
 //! pass here, and a replay must not depend on a setting (G20).
 
-use bellwether_coordinator::records::FEATURE_LEVEL_VERIFIED_LOGS;
 use bellwether_log::Enqueue;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
@@ -13,7 +12,6 @@ use bellwether_topics::Content;
 
 use super::StreamRules;
 use crate::shard::context::ShardContext;
-use crate::shard::feature_level::broker_below_feature_level;
 use crate::shard::input::QueuePublish;
 use crate::shard::log::{PublishRules, ReplicatedLog};
 
@@ -97,7 +95,6 @@ fn may_clear_retained(publish: &QueuePublish) -> bool {
 /// Whether any message of `publish` needs a Sparkplug address.
 fn needs_addresses(ctx: &ShardContext, publish: &QueuePublish) -> bool {
     ctx.brokers.escapes_sparkplug
-        && broker_below_feature_level(ctx, FEATURE_LEVEL_VERIFIED_LOGS).is_none()
         && Content::all_of(&publish.exchange, &publish.routing_key, &publish.messages)
             .any(|content| content.sparkplug_address().is_some())
 }

@@ -125,9 +125,7 @@ async fn publishes_are_rejected_when_a_follower_needed_for_min_isr_is_full() {
         brokers[1].disk_full = true;
         world.shard.handle_input(ShardInput::Brokers(Arc::new(LiveBrokers {
             brokers: brokers.into(),
-            keyed_records: false,
-            consumer_records: false,
-            clock_records: Some(false),
+            is_loaded: true,
             ..LiveBrokers::default()
         })));
         let (producer, end) = (Arc::new(OutcomeRecorder::default()), world.end());

@@ -8,7 +8,7 @@ use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::saved::{Departure, DepartureReason, SavedPage, SavedRun, SavedState};
 
 use super::relayed::Served;
-use super::takeover::live_at;
+use super::takeover::live;
 use super::*;
 use crate::names::QueueKind;
 use crate::shard::input::BackupInput;
@@ -21,7 +21,7 @@ impl Served {
     /// A queue that a restore has paused, and whose dead letters have a target.
     async fn restoring(kind: QueueKind) -> Served {
         let define = |world: &mut World| {
-            world.shard.handle_input(live_at(&[1, 2], true));
+            world.shard.handle_input(live(&[1, 2]));
             world.dead_letters.exchange = Some("lost".parse().unwrap());
             world.mail.bound.store(1, Relaxed);
         };
@@ -104,7 +104,7 @@ async fn pause_is_quiet_only_once_the_transfer_under_way_has_ended() {
 
 #[tokio::test]
 async fn link_removes_no_message_once_the_pause_is_quiet() {
-    let mut queue = Served::new(|world| world.shard.handle_input(live_at(&[1, 2], true))).await;
+    let mut queue = Served::new(|world| world.shard.handle_input(live(&[1, 2]))).await;
     queue.publish(3);
     let link = queue.attach_link(1);
     queue.pass(0).await;
@@ -168,11 +168,4 @@ async fn cursor_goes_back_to_the_end_of_a_stream_whose_restore_is_unfinished() {
         assert!(!stream.log().is_restoring());
         assert_eq!(stream.log().machine().cursors()[&name].offset, Offset(51));
     }
-}
-
-#[tokio::test]
-async fn backups_write_no_record_until_the_upgrade_is_final() {
-    let mut queue = Served::new(|world| world.shard.handle_input(live_at(&[1, 2], false))).await;
-    assert_eq!(queue.step(BackupStep::Pause(5)).await, Err(ErrorCode::UnsupportedVersion));
-    assert!(!queue.log().is_paused());
 }

@@ -25,9 +25,9 @@ impl World {
         self.shard.turn(Instant::now(), WakeReason::Event, [], []);
     }
 
-    fn allows_clock_records(&mut self, allowed: bool) {
+    fn loads_metadata(&mut self) {
         let brokers = vec![crate::test_support::record(incarnation(1))];
-        let live = LiveBrokers { brokers, clock_records: Some(allowed), ..LiveBrokers::default() };
+        let live = LiveBrokers { brokers, is_loaded: true, ..LiveBrokers::default() };
         self.shard.handle_input(ShardInput::Brokers(Arc::new(live)));
         self.shard.turn(Instant::now(), WakeReason::Event, [], []);
     }
@@ -59,7 +59,7 @@ async fn leader_without_a_cluster_time_waits_and_then_accepts_delays_but_no_due_
     world.clock.0.store(MONTH_MS, Relaxed);
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    world.allows_clock_records(true);
+    world.loads_metadata();
     assert!(!world.shard.queues[&QUEUE].log().is_serving());
     world.shard.turn(Instant::now() + Duration::from_secs(2), WakeReason::Tick, [], []);
 
@@ -74,19 +74,14 @@ async fn leader_without_a_cluster_time_waits_and_then_accepts_delays_but_no_due_
     assert_eq!(world.due_in_hours().await, [1, 2]);
 }
 
-/// An earlier release could read neither the record nor the checkpoint after a rollback.
 #[tokio::test]
-async fn correction_applies_at_once_and_is_logged_only_when_the_upgrade_is_final() {
+async fn correction_applies_at_once_and_is_logged() {
     let mut world = World::new();
-    world.allows_clock_records(false);
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
     world.schedules(Schedule::After(HOUR_MS)).await;
     world.agrees(5 * HOUR_MS);
     world.schedules(Schedule::After(2 * HOUR_MS)).await;
-    assert_eq!((world.due_in_hours().await, world.logged_offset().offset_ms), (vec![6, 7], 0));
-
-    world.allows_clock_records(true);
     world.until(|world| world.logged_offset().offset_ms > 0).await;
     assert_eq!(world.due_in_hours().await, [6, 7]);
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bellwether_coordinator::records::{FEATURE_LEVEL, FEATURE_LEVEL_LIMITS};
+use bellwether_coordinator::records::FEATURE_LEVEL;
 use bellwether_protocol::client::Settlement;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::Seq;
@@ -104,11 +104,8 @@ impl World {
         tokio::time::timeout(TIMEOUT, waits).await.expect("timed out waiting for the condition");
     }
 
-    /// Finalizes the upgrade, and answers the next transfer with a refusal by its first target.
+    /// Answers the next transfer with a refusal by its first target.
     pub(super) async fn defers_next_transfer(&mut self) -> TransferRequest {
-        let brokers = self.shard.context.brokers.brokers.clone();
-        let live = LiveBrokers { brokers, clock_records: Some(true), ..LiveBrokers::default() };
-        self.shard.handle_input(ShardInput::Brokers(Arc::new(live)));
         let request = self.next_request().await;
         let obstacle = Obstacle::Failed(ErrorBody::not_done(ErrorCode::QueueFull, "it is full"));
         let target = request.parts[0].routes[0][0];
@@ -277,36 +274,6 @@ async fn dead_letters_split_between_cache_and_disk_are_sent() {
             world.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
         }
     }
-}
-
-/// An older broker that was paused while the queue was declared can rejoin at any time, and cannot
-/// read dead-letter records.
-#[tokio::test]
-async fn nothing_is_dead_lettered_while_a_live_broker_lacks_the_feature_level() {
-    let mut world = World::new().with_dead_letters().await;
-    let brokers = |model| {
-        let mut other = crate::test_support::record(incarnation(2));
-        other.feature_level = model;
-        let brokers = vec![crate::test_support::record(incarnation(1)), other];
-        ShardInput::Brokers(Arc::new(LiveBrokers {
-            brokers,
-            keyed_records: false,
-            consumer_records: false,
-            clock_records: Some(false),
-            ..LiveBrokers::default()
-        }))
-    };
-    world.shard.handle_input(brokers(FEATURE_LEVEL_LIMITS));
-    world.takes(&[Some(1); 3]).await.unwrap();
-    world.in_time(|world| world.shard.queues[&QUEUE].log().machine().has_expired()).await;
-    let end = world.shard.context.logs.end(QUEUE);
-    for seconds in 100..105 {
-        let now = Instant::now() + Duration::from_secs(seconds);
-        world.shard.turn(now, WakeReason::Tick, [], []);
-    }
-    assert_eq!((world.dead(), world.shard.context.logs.end(QUEUE)), ((0, 0), end));
-    world.shard.handle_input(brokers(FEATURE_LEVEL));
-    world.in_time(|world| world.dead() == (3, 0)).await;
 }
 
 /// Parking one dead letter under the new bindings must not mark the earlier ones as checked against

@@ -106,10 +106,6 @@ impl World {
         self.reviews_producers(Some(&[])).await
     }
 
-    fn allow_source_records(&mut self) {
-        Arc::make_mut(&mut self.shard.context.brokers).source_records = true;
-    }
-
     fn stored(&self) -> u64 {
         self.shard.queues[&QUEUE].log().machine().counts().enqueued
     }
@@ -243,8 +239,6 @@ fn source(number: u64) -> ProducerName {
 #[tokio::test]
 async fn deleted_sources_are_forgotten_and_their_late_resends_are_not_stored() {
     let mut world = World::with_producers(|_, slot| source(slot)).await;
-    assert_eq!(world.reviews_sources(SourceStatus::Deleted, 60_000).await, 20, "a mixed cluster");
-    world.allow_source_records();
     assert_eq!(world.reviews_sources(SourceStatus::Deleted, 120_000).await, 0);
     for status in [SourceStatus::Deleted, SourceStatus::Missing, SourceStatus::Unknown] {
         *world.mail.sources.lock() = Some(status);
@@ -260,7 +254,6 @@ async fn deleted_sources_are_forgotten_and_their_late_resends_are_not_stored() {
 async fn a_source_is_remembered_while_it_may_exist() {
     const HOUR_MS: u64 = 3_600_000;
     let mut world = World::with_producers(|_, slot| source(slot)).await;
-    world.allow_source_records();
     assert_eq!(world.reviews_sources(SourceStatus::Missing, 60_000).await, 20, "it may be new");
     assert_eq!(world.reviews_sources(SourceStatus::Exists, HOUR_MS).await, 20);
     assert_eq!(world.reviews_sources(SourceStatus::Unknown, 2 * HOUR_MS).await, 20);

@@ -1,6 +1,5 @@
 //! Message expiry (TTL) on a queue's leader.
 
-use bellwether_coordinator::records::FEATURE_LEVEL_EXCHANGES;
 use bellwether_protocol::ids::Seq;
 use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
@@ -113,27 +112,4 @@ async fn forward_wall_clock_step_expires_nothing() {
     assert_eq!(world.counts(), (2, 0));
     world.shard.turn(Instant::now() + Duration::from_secs(61), WakeReason::Tick, [], []);
     world.until(|world| world.counts() == (0, 2)).await;
-}
-
-/// The leader would write records that an older follower cannot read.
-#[tokio::test]
-async fn ttl_is_rejected_while_a_live_broker_lacks_the_feature_level() {
-    let mut world = World::new();
-    world.reads(state(Some(1), &[1]), 0);
-    world.serves().await;
-    let mut old = crate::test_support::record(incarnation(2));
-    (old.feature_level, old.version) = (FEATURE_LEVEL_EXCHANGES, "0.0.9".to_owned());
-    let brokers = vec![crate::test_support::record(incarnation(1)), old];
-    world.shard.handle_input(ShardInput::Brokers(Arc::new(LiveBrokers {
-        brokers,
-        keyed_records: false,
-        consumer_records: false,
-        clock_records: Some(false),
-        ..LiveBrokers::default()
-    })));
-    let refused = world.takes(&[None, Some(5)]).await.unwrap_err();
-    assert_eq!((refused.code, refused.outcome), (ErrorCode::NotAllowed, Outcome::NotDone));
-    assert!(refused.message.contains("broker 2 runs version 0.0.9"), "{}", refused.message);
-    world.takes(&[None]).await.unwrap();
-    assert_eq!(world.counts(), (1, 0));
 }

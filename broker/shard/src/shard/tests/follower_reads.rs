@@ -1,6 +1,5 @@
 //! A follower that serves a stream's readers. Each test plays its leader, broker 2.
 
-use bellwether_coordinator::records::FEATURE_LEVEL_FOLLOWER_READS;
 use bellwether_log::{Batch, Record};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::{Message, Properties};
@@ -11,7 +10,7 @@ use super::credit::{credit, drain};
 use super::invalid_peer::{EPOCH, epoch_start, messages};
 use super::readers::STREAM;
 use super::relayed::{CANCELLED, Inbox, PUSH, prefetch};
-use super::takeover::live_at;
+use super::takeover::live;
 use super::*;
 use crate::shard::input::MessageSelector;
 use crate::test_support::record;
@@ -61,7 +60,7 @@ impl Follower {
     /// Has committed the messages 0 and 1, which are from an earlier epoch.
     fn new() -> Follower {
         let mut follower = Follower { world: World::new(), readers: 0, selector: None };
-        follower.input(live_at(&[1, 2], true));
+        follower.input(live(&[1, 2]));
         follower.world.reads_of(STREAM, QueueState { epoch: EPOCH, ..state(Some(2), &[1, 2]) }, 0);
         let number = follower.world.subscription().number;
         follower.receive(PeerFrame::EpochEnd {
@@ -301,16 +300,13 @@ async fn readers_are_closed_once_the_follower_may_not_serve_them() {
 }
 
 #[tokio::test]
-async fn cursors_older_clients_and_older_leaders_cause_no_report() {
+async fn cursors_older_clients_and_unregistered_leaders_cause_no_report() {
     let mut follower = Follower::new();
     let with_cursor = ReadTerms { cursor: "billing".parse().ok(), ..ReadTerms::default() };
     assert!(follower.read(with_cursor).is_redirected());
     assert!(follower.request(ReadTerms::default(), false).is_redirected());
 
-    let mut brokers = vec![record(incarnation(1)), record(incarnation(2))];
-    brokers[1].feature_level = FEATURE_LEVEL_FOLLOWER_READS - 1;
-    follower
-        .input(ShardInput::Brokers(Arc::new(LiveBrokers { brokers, ..LiveBrokers::default() })));
+    follower.input(live(&[1]));
     let mut reading = follower.read(ReadTerms::default());
     follower.advance(1_000);
     assert!(reading.is_redirected());

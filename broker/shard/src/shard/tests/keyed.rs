@@ -62,16 +62,10 @@ impl ConsumerSink for RecordingConsumer {
 }
 
 impl World {
-    pub(super) async fn leading(keyed_records: bool) -> World {
+    pub(super) async fn leading() -> World {
         let mut world = leader(QueueLimits::default()).await;
         let brokers = vec![crate::test_support::record(incarnation(1))];
-        let live = Arc::new(LiveBrokers {
-            brokers,
-            keyed_records,
-            consumer_records: false,
-            clock_records: Some(false),
-            ..LiveBrokers::default()
-        });
+        let live = Arc::new(LiveBrokers { brokers, is_loaded: true, ..LiveBrokers::default() });
         world.shard.handle_input(ShardInput::Brokers(live));
         world
     }
@@ -103,7 +97,7 @@ fn three_publishes() -> [QueuePublish; 3] {
 /// G7: the record ends with the highest sequence number, so every retry is a duplicate.
 #[tokio::test]
 async fn different_keys_share_a_record_and_their_retries_are_recognized() {
-    let mut world = World::leading(true).await;
+    let mut world = World::leading().await;
     assert_eq!(world.publish_for_rejections(three_publishes()).await, []);
     world.shard.handle_input(ShardInput::Publish(three_publishes().into()));
     world.shard.end_turn();
@@ -112,23 +106,15 @@ async fn different_keys_share_a_record_and_their_retries_are_recognized() {
 }
 
 #[tokio::test]
-async fn different_keys_get_separate_records_while_an_older_broker_may_join() {
-    let mut world = World::leading(false).await;
-    assert_eq!(world.publish_for_rejections(three_publishes()).await, []);
-    assert_eq!(world.enqueue_kinds(), [RecordKind::Enqueue; 3]);
-    assert_eq!(world.first_deliveries(9), ["@1 a 10", "@2 b 20 21", "@4 a 30"]);
-}
-
-#[tokio::test]
 async fn one_key_needs_no_keyed_record() {
-    let mut world = World::leading(true).await;
+    let mut world = World::leading().await;
     assert_eq!(world.publish_for_rejections([10, 20].map(message)).await, []);
     assert_eq!(world.enqueue_kinds(), [RecordKind::Enqueue]);
 }
 
 #[tokio::test]
 async fn the_new_part_of_a_retry_keeps_its_keys() {
-    let mut world = World::leading(true).await;
+    let mut world = World::leading().await;
     assert_eq!(world.publish_for_rejections([with_keys(1, &["a", "b"])]).await, []);
     assert_eq!(world.publish_for_rejections([with_keys(2, &["b", "c", "d", "e"])]).await, []);
     assert_eq!(world.first_deliveries(4), ["@1 a 1", "@2 b 2", "@3 c 3", "@4 d 4"]);
@@ -139,7 +125,7 @@ async fn the_new_part_of_a_retry_keeps_its_keys() {
 async fn coalescing_stops_at_the_limits_of_a_keyed_record() {
     // The first case exceeds the number of messages, and the second the bytes of keys.
     for (each, width) in [(500, 1), (60, 255)] {
-        let mut world = World::leading(true).await;
+        let mut world = World::leading().await;
         let publishes = [1, 2, 3].map(|number: u8| QueuePublish {
             first: bellwether_protocol::ids::Seq(u64::from(number) * 1_000),
             routing_key: RoutingKey::new(format!("{number:width$}")).unwrap(),
@@ -156,7 +142,7 @@ async fn coalescing_stops_at_the_limits_of_a_keyed_record() {
 
 #[tokio::test]
 async fn dead_letters_from_a_keyed_record_keep_their_keys_and_offsets() {
-    let mut world = World::leading(true).await;
+    let mut world = World::leading().await;
     assert_eq!(
         world.publish_for_rejections([with_keys(1, &["a", "b", "c", "c", "d", "e"])]).await,
         []

@@ -179,7 +179,7 @@ async fn new_leader_delivers_nothing_until_consumers_could_claim_their_messages(
     world.with_work_queue(|queue, log, ctx| {
         log.serve_when_applied(serves);
         assert!(log.begin_serving(ctx));
-        log.begin_takeover(ctx, crate::shard::work_queue::WORK_QUEUE.takeover_rules);
+        log.begin_takeover(ctx, crate::shard::work_queue::WORK_QUEUE.unlogged_wait);
         queue.start_serving(log, ctx);
     });
     let consumer = world.attaches_at(serves, 10, None);

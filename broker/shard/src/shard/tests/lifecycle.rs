@@ -51,9 +51,7 @@ async fn idle_queue_is_marked_for_handover_when_the_disk_is_full() {
     let brokers = vec![full, crate::test_support::record(incarnation(2))];
     world.shard.handle_input(ShardInput::Brokers(Arc::new(LiveBrokers {
         brokers,
-        keyed_records: false,
-        consumer_records: false,
-        clock_records: Some(false),
+        is_loaded: true,
         ..LiveBrokers::default()
     })));
     world.shard.end_turn();

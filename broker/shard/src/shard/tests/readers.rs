@@ -9,7 +9,7 @@ use bellwether_protocol::stream::{CURSORS_MAX, ReadProgress, ReadTerms, StreamPo
 use bellwether_protocol::topic_log;
 
 use super::relayed::{CANCELLED, Inbox, PUSH, Served, prefetch};
-use super::takeover::live_at;
+use super::takeover::live;
 use super::*;
 use crate::shard::log::NATIVE_WAIT_MAX;
 use crate::shard::ports::LinkPort;
@@ -65,8 +65,8 @@ impl Read {
 }
 
 impl Served {
-    async fn stream(messages: u32, is_current: bool) -> Served {
-        let cluster = |world: &mut World| world.shard.handle_input(live_at(&[1, 2], is_current));
+    async fn stream(messages: u32) -> Served {
+        let cluster = |world: &mut World| world.shard.handle_input(live(&[1, 2]));
         let mut stream = Served::with_id(STREAM, cluster).await;
         stream.fill(messages).await;
         stream
@@ -183,7 +183,7 @@ impl Served {
 #[tokio::test]
 async fn only_a_topic_log_is_trimmed_to_its_snapshot_cursor() {
     for (queue, first) in [(STREAM, 0), (topic_log::id(1), 3)] {
-        let cluster = |world: &mut World| world.shard.handle_input(live_at(&[1, 2], true));
+        let cluster = |world: &mut World| world.shard.handle_input(live(&[1, 2]));
         let mut stream = Served::with_id(queue, cluster).await;
         stream.fill(3).await;
         stream.fill(2).await;
@@ -226,7 +226,7 @@ async fn delete_counts_and_standby_wait_for_the_readers_of_the_previous_leader()
 
 #[tokio::test]
 async fn standby_starts_once_the_active_reader_has_missed_the_takeover() {
-    let mut stream = Served::stream(2, true).await;
+    let mut stream = Served::stream(2).await;
     stream.read(reader(1, 2)).await;
     stream.fail_over().await;
     let standby = stream.read(reader(2, 9)).await;
@@ -239,7 +239,7 @@ async fn standby_starts_once_the_active_reader_has_missed_the_takeover() {
 #[tokio::test]
 async fn takeover_ends_when_the_native_readers_have_returned() {
     let (mut stream, native) =
-        (Served::stream(2, true).await, Read { is_relayed: false, ..reader(1, 2) });
+        (Served::stream(2).await, Read { is_relayed: false, ..reader(1, 2) });
     stream.read(native).await;
     stream.fail_over().await;
     assert_eq!(stream.delete_if_unused(), Some(ErrorCode::NotLeader));
@@ -249,17 +249,9 @@ async fn takeover_ends_when_the_native_readers_have_returned() {
 }
 
 #[tokio::test]
-async fn log_without_readers_is_believed_only_once_the_upgrade_is_final() {
-    let mut stream = Served::stream(1, true).await;
+async fn log_without_readers_is_believed() {
+    let mut stream = Served::stream(1).await;
     stream.fail_over().await;
-    assert_eq!(stream.delete_if_unused(), None);
-
-    let mut stream = Served::stream(1, false).await;
-    stream.fail_over().await;
-    stream.all_relays_answer().await;
-    stream.run_for(NATIVE_WAIT_MAX.as_millis() as u64 - 100).await;
-    assert_eq!(stream.delete_if_unused(), Some(ErrorCode::NotLeader));
-    stream.run_for(100).await;
     assert_eq!(stream.delete_if_unused(), None);
 }
 
@@ -267,7 +259,7 @@ async fn log_without_readers_is_believed_only_once_the_upgrade_is_final() {
 async fn cancelled_reader_frees_its_cursor_once_it_holds_nothing() {
     for (settlement, expected) in [(Settlement::Ack, &[1, 2][..]), (Settlement::Return, &[0, 1, 2])]
     {
-        let mut stream = Served::stream(3, true).await;
+        let mut stream = Served::stream(3).await;
         let active = stream.read(reader(1, 1)).await;
         stream.read(reader(2, 9)).await;
         let standby = stream.read(reader(3, 9)).await;
@@ -284,7 +276,7 @@ async fn cancelled_reader_frees_its_cursor_once_it_holds_nothing() {
 
 #[tokio::test]
 async fn next_reader_gets_only_the_unacked_messages_although_the_leader_changed_twice() {
-    let mut stream = Served::stream(9, true).await;
+    let mut stream = Served::stream(9).await;
     stream.read(reader(1, 9)).await;
     stream.process(1, (0..6).collect(), &[1, 4]).await;
     // The next leader does not learn of this requeue.
@@ -305,7 +297,7 @@ async fn next_reader_gets_only_the_unacked_messages_although_the_leader_changed_
 #[tokio::test]
 async fn acks_beyond_the_last_gap_of_a_cursor_are_read_again() {
     let end = 2 * CURSOR_GAPS_MAX as u64;
-    let mut stream = Served::stream(end as u32 + 4, true).await;
+    let mut stream = Served::stream(end as u32 + 4).await;
     let all = stream.read(reader(1, 1_000)).await.take();
     stream.process(1, all, &Vec::from_iter((0..end + 4).step_by(2))).await;
     stream.detach(1);
@@ -313,21 +305,10 @@ async fn acks_beyond_the_last_gap_of_a_cursor_are_read_again() {
     assert_eq!(stream.read(reader(2, 1_000)).await.take(), expected);
 }
 
-#[tokio::test]
-async fn gaps_stay_out_of_the_log_until_the_upgrade_is_final() {
-    let mut stream = Served::stream(3, false).await;
-    let all = stream.read(reader(1, 9)).await.take();
-    stream.process(1, all, &[1]).await;
-    stream.detach(1);
-    assert_eq!(stream.read(reader(2, 9)).await.take(), [1]);
-    let stored = stream.log().machine().cursors().values().next().unwrap();
-    assert_eq!((stored.offset, stored.acked.len()), (Offset(1), 0));
-}
-
 /// G24: the reader has acked five messages, of which this log has two.
 #[tokio::test]
 async fn cursor_does_not_follow_its_reader_past_reused_offsets() {
-    let mut stream = Served::stream(2, true).await;
+    let mut stream = Served::stream(2).await;
     let inbox = stream.read(reader(1, 9)).await;
     stream.process(1, inbox.take(), &[]).await;
     stream.fail_over().await;
@@ -338,7 +319,7 @@ async fn cursor_does_not_follow_its_reader_past_reused_offsets() {
 #[tokio::test]
 async fn lost_cursor_starts_again_at_the_first_unacked_message_of_its_reader() {
     for (requeued, expected) in [(None, &[2, 3][..]), (Some(1), &[1, 2, 3])] {
-        let mut stream = Served::stream(4, true).await;
+        let mut stream = Served::stream(4).await;
         stream.fail_over().await;
         assert_eq!(stream.read(reader(1, 9).returning(2..4, requeued)).await.take(), expected);
     }
@@ -346,7 +327,7 @@ async fn lost_cursor_starts_again_at_the_first_unacked_message_of_its_reader() {
 
 #[tokio::test]
 async fn a_full_stream_evicts_the_idle_cursors_of_deleted_links_oldest_first() {
-    let mut stream = Served::stream(4, true).await;
+    let mut stream = Served::stream(4).await;
     let metrics = stream.world.shard.context.environment.metrics.clone();
     metrics.memory.set_limits(PoolLimits::split(100 << 20, 1 << 20, 1 << 20));
     let of_other_streams = metrics.memory.cursors_max().unwrap();
@@ -380,7 +361,7 @@ async fn a_full_stream_evicts_the_idle_cursors_of_deleted_links_oldest_first() {
 #[tokio::test]
 async fn partition_passes_on_only_after_its_member_has_left_or_timed_out() {
     for times_out in [false, true] {
-        let mut stream = Served::stream(4, true).await;
+        let mut stream = Served::stream(4).await;
         let first = stream.read(member(1, false)).await;
         let second = stream.read(member(2, false)).await;
         assert_eq!(first.role(), Some(ReaderRole::SteppingDown));
@@ -398,7 +379,7 @@ async fn partition_passes_on_only_after_its_member_has_left_or_timed_out() {
 
 #[tokio::test]
 async fn members_that_return_one_by_one_after_a_failover_move_no_partition() {
-    let mut stream = Served::stream(2, true).await;
+    let mut stream = Served::stream(2).await;
     stream.read(member(2, false)).await;
     stream.fail_over().await;
     let active = stream.read(member(2, false).returning(0..2, None)).await;
@@ -413,7 +394,7 @@ async fn members_that_return_one_by_one_after_a_failover_move_no_partition() {
 
 #[tokio::test]
 async fn stored_offset_moves_a_cursor_either_way_unless_its_reader_acks() {
-    let mut stream = Served::stream(4, true).await;
+    let mut stream = Served::stream(4).await;
     let chooser = stream.read(member(1, true)).await;
     assert_eq!((stream.store(9).await, stream.store(1).await), (Ok(Some(9)), Ok(Some(1))));
     assert_eq!((chooser.role(), chooser.take()), (Some(ReaderRole::Active), vec![]));
@@ -427,7 +408,7 @@ async fn stored_offset_moves_a_cursor_either_way_unless_its_reader_acks() {
 #[tokio::test]
 async fn late_store_of_a_frozen_broker_replaces_no_newer_one() {
     const LONG_AGO: Option<u64> = Some(1);
-    let mut stream = Served::stream(4, true).await;
+    let mut stream = Served::stream(4).await;
     stream.run_for(2_000).await;
     assert_eq!(stream.store_sent_at(1, LONG_AGO).await, Ok(Some(1)));
     assert_eq!(stream.store_sent_at(2, LONG_AGO).await, Ok(Some(2)));
@@ -437,7 +418,7 @@ async fn late_store_of_a_frozen_broker_replaces_no_newer_one() {
 
 #[tokio::test]
 async fn group_that_stores_no_offset_leaves_no_cursor() {
-    let mut stream = Served::stream(4, true).await;
+    let mut stream = Served::stream(4).await;
     stream.read(member(1, true)).await;
     assert_eq!(stream.only_cursor(), Some(0));
     stream.leave_group(1).await;
@@ -447,7 +428,7 @@ async fn group_that_stores_no_offset_leaves_no_cursor() {
 #[tokio::test]
 async fn late_store_undoes_no_reset_to_the_start_after_a_failover() {
     const LONG_AGO: Option<u64> = Some(1);
-    let mut stream = Served::stream(4, true).await;
+    let mut stream = Served::stream(4).await;
     assert_eq!(stream.set_cursor("billing", 0), None);
     stream.run_for(2_000).await;
     stream.fail_over().await;

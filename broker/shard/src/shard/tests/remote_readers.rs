@@ -4,7 +4,7 @@ use bellwether_protocol::peer::{ReaderCounts, ReaderReport, ReaderTraffic, Subsc
 
 use super::readers::STREAM;
 use super::relayed::Served;
-use super::takeover::live_at;
+use super::takeover::live;
 use super::*;
 use crate::shard::input::{DeletePermit, LeaseGrants};
 
@@ -18,7 +18,7 @@ struct Leader {
 
 impl Leader {
     async fn new() -> Leader {
-        let cluster = |world: &mut World| world.shard.handle_input(live_at(&[1, 2], true));
+        let cluster = |world: &mut World| world.shard.handle_input(live(&[1, 2]));
         let mut stream = Served::with_id(STREAM, cluster).await;
         let grants = Arc::new(LeaseGrants::none());
         grants.extend(Instant::now() + 10 * TIMEOUT);

@@ -15,7 +15,6 @@ use crate::telemetry::memory::{MemoryCharge, Pool, PoolLimits};
 
 impl World {
     fn deduplicates(&mut self, ttl_ms: Option<u64>) {
-        Arc::make_mut(&mut self.shard.context.brokers).source_records = true;
         let log = self.log_mut();
         let mut definition = Arc::clone(log.definition());
         let settings = Deduplication { ttl_ms, ..Deduplication::default() };
@@ -54,16 +53,6 @@ async fn full_queue_confirms_a_duplicate_and_keeps_no_key_of_a_refused_message()
     let publishes = [with_keys(1, [7]), with_keys(2, [7]), with_keys(3, [8])];
     assert_eq!(world.publish_for_rejections(publishes).await, [(3, ErrorCode::QueueFull)]);
     assert_eq!(world.log_mut().machine().key_report().keys, 1);
-}
-
-#[tokio::test]
-async fn settings_have_no_effect_until_every_broker_reads_the_records() {
-    let mut world = leader(QueueLimits::default()).await;
-    world.deduplicates(None);
-    Arc::make_mut(&mut world.shard.context.brokers).source_records = false;
-    assert_eq!(world.publish_for_rejections([with_keys(1, [7, 7])]).await, []);
-    assert_eq!(world.numbers_by_record(), [[7, 7]]);
-    assert_eq!(world.log_mut().machine().key_window().keys_max, 0);
 }
 
 #[tokio::test]
@@ -121,7 +110,6 @@ async fn full_pool_takes_no_key_from_a_small_table_while_larger_ones_can_shrink(
 #[tokio::test]
 async fn last_publishing_id_is_answered_once_it_is_committed() {
     let mut queue = Served::new(|_| {}).await;
-    Arc::make_mut(&mut queue.world.shard.context.brokers).source_records = true;
     let name = PublisherName::of("billing");
     let publishes = [(1, 10), (2, 40), (3, 30)].map(|(number, id)| QueuePublish {
         ids: Some(Arc::new(PublishingIds { name, entries: vec![(id, 1)], passes: Vec::new() })),
@@ -139,7 +127,6 @@ async fn last_publishing_id_is_answered_once_it_is_committed() {
 #[tokio::test]
 async fn fence_shuts_out_earlier_publishers_and_a_late_one_cannot_replace_it() {
     let mut queue = Served::new(|_| {}).await;
-    Arc::make_mut(&mut queue.world.shard.context.brokers).source_records = true;
     let name = PublisherName::of("billing");
     let [mut first, mut late] = [7, 8].map(|number| {
         let (reply, answer) = oneshot::channel();

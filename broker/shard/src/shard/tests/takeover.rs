@@ -131,20 +131,9 @@ impl Served {
     }
 }
 
-fn live(brokers: &[u32]) -> ShardInput {
-    live_at(brokers, false)
-}
-
-/// `is_current`: the cluster has the newest metadata format.
-pub(super) fn live_at(brokers: &[u32], is_current: bool) -> ShardInput {
+pub(super) fn live(brokers: &[u32]) -> ShardInput {
     let brokers = brokers.iter().map(|broker| record(incarnation(*broker))).collect();
-    let live = LiveBrokers {
-        brokers,
-        keyed_records: true,
-        consumer_records: true,
-        clock_records: Some(is_current),
-        ..LiveBrokers::default()
-    };
+    let live = LiveBrokers { brokers, is_loaded: true, ..LiveBrokers::default() };
     ShardInput::Brokers(Arc::new(live))
 }
 
@@ -336,17 +325,6 @@ async fn auto_delete_follows_the_last_consumer_at_once_if_all_have_returned() {
         queue.detach(9);
         assert_eq!(queue.is_auto_deleted(), is_deleted, "{attached} consumers");
     }
-}
-
-#[tokio::test]
-async fn older_cluster_gets_no_consumer_record_until_its_upgrade_is_final() {
-    let mut queue = Served::new(|_| {}).await;
-    queue.join(1, Attach::default()).await;
-    assert_eq!(queue.world.end(), Offset(1));
-    queue.input(live(&[1, 2]));
-    queue.commit().await;
-    let logged = queue.world.shard.queues[&QUEUE].log().machine().logged_consumers();
-    assert_eq!(logged.map(|logged| logged.native), Some(1));
 }
 
 #[tokio::test]

@@ -12,7 +12,6 @@ mod stalls;
 
 use std::time::{Duration, Instant};
 
-use bellwether_coordinator::records::FEATURE_LEVEL_DEAD_LETTERS;
 use bellwether_log::{Batch, Record, Transfer};
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_queue::merged;
@@ -23,7 +22,6 @@ use self::routing::Routing;
 use self::stalls::Stalls;
 use crate::shard::context::ShardContext;
 use crate::shard::dead_letter_port::{BlockedTarget, Obstacle, TransferResult, Unfinished};
-use crate::shard::feature_level::broker_below_feature_level;
 use crate::shard::log::{Fault, ReplicatedLog};
 use crate::telemetry::memory::Pool;
 
@@ -167,7 +165,7 @@ impl DeadLetters {
         // During a pause, all messages join the backlogs.
         let must_wait = |id: &QueueId| log.is_paused() || log.machine().backlog_len(*id) > 0;
         request.behind = targets_of(transfer).filter(must_wait).collect();
-        if may_defer(log, ctx) {
+        if may_defer(log) {
             request.timeout = SILENT_TARGET_WAIT;
         }
         let is_submitted = ctx.environment.dead_letters.submit(request);
@@ -231,7 +229,7 @@ impl DeadLetters {
                 Some(Obstacle::Deleted) | None => self.stalls.clear(target),
             }
         }
-        match completion(transfer, &result, may_defer(log, ctx)) {
+        match completion(transfer, &result, may_defer(log)) {
             Some(record) if log.may_append() => {
                 self.retries = 0;
                 log.append(ctx, &record);
@@ -263,17 +261,12 @@ pub(super) fn recall_after_unclean_election(log: &mut ReplicatedLog, ctx: &mut S
 }
 
 fn may_transfer(log: &ReplicatedLog, ctx: &ShardContext) -> bool {
-    log.is_serving()
-        && log.may_append()
-        && !log.is_routing_paused()
-        && !log.is_isolated(ctx)
-        && broker_below_feature_level(ctx, FEATURE_LEVEL_DEAD_LETTERS).is_none()
+    log.is_serving() && log.may_append() && !log.is_routing_paused() && !log.is_isolated(ctx)
 }
 
 /// Whether messages may join a backlog. Otherwise the current transfer waits for all its targets.
-fn may_defer(log: &ReplicatedLog, ctx: &ShardContext) -> bool {
-    // Backlogs have the same metadata format as `Clock` records.
-    ctx.brokers.clock_records == Some(true) && log.machine().has_backlog_capacity()
+fn may_defer(log: &ReplicatedLog) -> bool {
+    log.machine().has_backlog_capacity()
 }
 
 fn targets_of(transfer: &Transfer) -> impl Iterator<Item = QueueId> + '_ {

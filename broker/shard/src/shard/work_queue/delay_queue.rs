@@ -61,7 +61,7 @@ impl PublishRules for DelayQueueRules {
         publish: &QueuePublish,
         mut enqueue: Enqueue,
     ) -> Offset {
-        log.add_origin(ctx, publish, &mut enqueue);
+        log.add_origin(publish, &mut enqueue);
         WorkQueueRules.append(log, ctx, publish, enqueue)
     }
 

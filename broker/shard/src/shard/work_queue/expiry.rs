@@ -3,9 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_coordinator::records::{
-    FEATURE_LEVEL_AMQP, FEATURE_LEVEL_DEAD_LETTERS, FEATURE_LEVEL_LENGTHS, FEATURE_LEVEL_PRIORITIES,
-};
 use bellwether_log::Record;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::OffsetRange;
@@ -13,7 +10,6 @@ use bellwether_protocol::message::{ASKING_MESSAGES_MAX, MessageBlock, PRIORITY_M
 use bellwether_queue::DEADLINES_MAX;
 
 use crate::shard::context::ShardContext;
-use crate::shard::feature_level::{broker_below_feature_level, broker_without_limits};
 use crate::shard::log::ReplicatedLog;
 
 /// Minimum interval between a queue's expiry records, so that steady expiry does not cause a sync
@@ -74,11 +70,7 @@ impl ExpiryTimers {
         if !dies && ctx.limits_may_be_outdated() {
             return;
         }
-        // An older broker could not read a dead-letter record. Expired messages are not delivered
-        // either way.
-        if !dies || broker_below_feature_level(ctx, FEATURE_LEVEL_DEAD_LETTERS).is_none() {
-            log.append(ctx, &record);
-        }
+        log.append(ctx, &record);
     }
 
     /// When the queue must next check for expired messages.
@@ -106,11 +98,9 @@ fn remove_interval(log: &ReplicatedLog) -> Duration {
     }
 }
 
-/// Rejects messages whose properties are invalid, exceed a limit, or need a record format that
-/// a live broker cannot read.
+/// Rejects messages whose properties are invalid or exceed a limit.
 pub(super) fn check_message_options(
     log: &ReplicatedLog,
-    ctx: &ShardContext,
     messages: &MessageBlock,
 ) -> Result<(), ErrorBody> {
     messages.check_properties_up_to(u8::MAX)?;
@@ -125,36 +115,12 @@ pub(super) fn check_message_options(
         );
         return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
     }
-    let (feature_level, what) = match (limits.max_priority, limits.max_bytes) {
-        (Some(max), _) if max > PRIORITY_MAX => (FEATURE_LEVEL_AMQP, "priorities above 9"),
-        (Some(_), _) => (FEATURE_LEVEL_PRIORITIES, "priorities"),
-        (None, Some(_)) => (FEATURE_LEVEL_LENGTHS, "a byte limit"),
-        (None, None) => (0, ""),
-    };
-    if let Some(old) = broker_below_feature_level(ctx, feature_level) {
-        let text = format!(
-            "broker {} runs version {}, which does not support queues with {what}, such as {}; \
-             upgrade all brokers first",
-            old.incarnation.broker,
-            old.version,
-            log.name()
-        );
-        return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
-    }
     let none_asks = || messages.properties().all(|asked| asked.ttl_ms.is_none());
     let all_live = log.definition().limits.message_ttl_ms.is_none();
     if all_live && (messages.is_plain() || none_asks()) {
         return Ok(());
     }
     let name = log.name();
-    if let Some(old) = broker_without_limits(ctx) {
-        let text = format!(
-            "broker {} runs version {}, which does not support the message TTL set on this message \
-             or on queue {name}; upgrade all brokers first",
-            old.incarnation.broker, old.version
-        );
-        return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
-    }
     if log.machine().deadlines() < DEADLINES_MAX {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! Queue length limits: on overflow the leader either rejects publishes before appending them or
 //! drops the oldest messages.
 
-use bellwether_coordinator::records::{FEATURE_LEVEL_LENGTHS, QueueDefinition};
+use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::client::{Overflow, QueueLimits};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::message::Message;
@@ -10,7 +10,6 @@ use bellwether_queue::LengthLimit;
 
 use crate::names::amqp_producer::is_amqp_producer;
 use crate::shard::context::ShardContext;
-use crate::shard::feature_level::broker_below_feature_level;
 use crate::shard::log::{ReplicatedLog, retryable_for_amqp};
 
 /// Converts a queue's limits to the state machine's length limit.
@@ -71,9 +70,7 @@ pub(super) fn check_capacity(
 
 /// Drops the oldest messages while the queue exceeds its limit.
 pub(super) fn drop_oldest(log: &mut ReplicatedLog, ctx: &mut ShardContext) {
-    // An older broker could not read the record. Normally there is none; see
-    // `broker_below_feature_level`.
-    if !log.may_append() || broker_below_feature_level(ctx, FEATURE_LEVEL_LENGTHS).is_some() {
+    if !log.may_append() {
         return;
     }
     if let Some(record) = log.machine_mut().drop_oldest() {

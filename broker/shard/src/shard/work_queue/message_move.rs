@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use bellwether_coordinator::records::FEATURE_LEVEL_MOVES;
 use bellwether_log::{RemovalReason, TransferRun};
 use bellwether_protocol::client::{MOVE_MESSAGES_MAX, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -17,7 +16,6 @@ use bellwether_queue::TRANSFER_MESSAGES_MAX;
 use super::consumers::Consumers;
 use super::settle::Settles;
 use crate::shard::context::ShardContext;
-use crate::shard::feature_level::broker_below_feature_level;
 use crate::shard::input::{ConsumerKey, ConsumerSettle};
 use crate::shard::log::{ReplicatedLog, SettleId, Waiter};
 
@@ -227,7 +225,7 @@ impl MoveBatch {
         // This looks up each batch, which is bounded by the message limit checked first.
         let fits_into =
             |ctx: &ShardContext, max| ctx.logs.end_within_budget(id, ranges, max) >= end;
-        let settled = check_move(ctx, ranges, to.filter(|to| *to != id)).and_then(|to| {
+        let settled = check_move(ranges, to.filter(|to| *to != id)).and_then(|to| {
             consumers.check_delivered(ctx, key, ranges)?;
             if !fits_into(ctx, SETTLE_BYTES_MAX) {
                 return Err(too_large());
@@ -289,24 +287,13 @@ fn too_large() -> ErrorBody {
 }
 
 /// Validates a move and returns its target queue.
-fn check_move(
-    ctx: &ShardContext,
-    ranges: &[OffsetRange],
-    to: Option<QueueId>,
-) -> Result<QueueId, ErrorBody> {
+fn check_move(ranges: &[OffsetRange], to: Option<QueueId>) -> Result<QueueId, ErrorBody> {
     let messages = count(ranges);
     if messages > MOVE_MESSAGES_MAX {
         let text = format!(
             "one settle can move at most {MOVE_MESSAGES_MAX} messages, not {messages}; split them over several settles"
         );
         return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
-    }
-    if let Some(old) = broker_below_feature_level(ctx, FEATURE_LEVEL_MOVES) {
-        let text = format!(
-            "broker {} runs version {}, which does not support moving messages; upgrade all brokers first",
-            old.incarnation.broker, old.version
-        );
-        return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
     }
     to.ok_or_else(|| {
         let text = "a settle that moves messages must name another queue as the target";

@@ -29,16 +29,15 @@ use std::time::Duration;
 
 pub use auto_delete::is_used_flag_update;
 
-use super::log::TakeoverRules;
 use super::service::KindBehavior;
 
-/// How long consumers have to return if the log does not name them, as after an older release led
-/// the queue. That release waited as long.
+/// How long consumers have to return if the log does not name them, like a log from before
+/// `Consumers` records.
 const UNLOGGED_WAIT: Duration = Duration::from_millis(100);
 
 pub(super) static WORK_QUEUE: KindBehavior = KindBehavior {
     publish_rules: &options::WorkQueueRules,
-    takeover_rules: TakeoverRules { trusts_log: |_| true, unlogged_wait: UNLOGGED_WAIT },
+    unlogged_wait: UNLOGGED_WAIT,
     new_service: |log| Box::new(service::WorkQueue::new(log)),
 };
 

@@ -50,7 +50,7 @@ impl PublishRules for WorkQueueRules {
         ctx: &ShardContext,
         publish: &QueuePublish,
     ) -> Result<(), ErrorBody> {
-        check_message_options(log, ctx, &publish.messages)?;
+        check_message_options(log, &publish.messages)?;
         schedule::check_messages(log, ctx, &publish.messages)?;
         groups::check_keys(log, publish)
     }

@@ -3,7 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_coordinator::records::FEATURE_LEVEL_SCHEDULES;
 use bellwether_protocol::client::{
     BACKLOG_ENTRIES_MAX, BacklogResponse, CHANGED_MESSAGES_MAX, ScheduledMessage, ScheduledPage,
 };
@@ -16,7 +15,6 @@ use bellwether_queue::SCHEDULED_MAX;
 use bytes::Bytes;
 
 use crate::shard::context::ShardContext;
-use crate::shard::feature_level::broker_below_feature_level;
 use crate::shard::log::{Arrival, ReplicatedLog, Waiter};
 use crate::shard::request::{Reply, send_reply};
 
@@ -73,7 +71,7 @@ pub(super) fn due_time(
     Some(time_ms.saturating_add(delay_ms).saturating_add(1))
 }
 
-/// Refuses messages whose due times or groups are invalid, or cannot be stored or replicated.
+/// Refuses messages whose due times or groups are invalid, or cannot be stored.
 pub(super) fn check_messages(
     log: &ReplicatedLog,
     ctx: &ShardContext,
@@ -84,14 +82,6 @@ pub(super) fn check_messages(
     let longest = schedules.and_then(|all| all.map(|one| one.delay_ms(ctx.time_ms)).max());
     if longest.is_none() && behavior.group_by.is_none() && !behavior.is_delay_queue {
         return Ok(());
-    }
-    if let Some(old) = broker_below_feature_level(ctx, FEATURE_LEVEL_SCHEDULES) {
-        let text = format!(
-            "broker {} runs version {}, which supports neither scheduled messages nor groups; \
-             upgrade all brokers first",
-            old.incarnation.broker, old.version
-        );
-        return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
     }
     let text = match longest {
         Some(delay_ms) if delay_ms > DELAY_MS_MAX + CLOCK_TOLERANCE_MS => {

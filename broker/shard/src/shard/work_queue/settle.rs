@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use bellwether_coordinator::records::FEATURE_LEVEL_DEAD_LETTERS;
 use bellwether_log::{Record, SettleKind};
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -21,7 +20,6 @@ use super::ack_delay::AckDelay;
 use super::consumers::Consumers;
 use super::requeue::{append_outcomes, requeue_time_ms};
 use crate::shard::context::ShardContext;
-use crate::shard::feature_level::broker_below_feature_level;
 use crate::shard::input::ConsumerSettle;
 use crate::shard::log::{ReplicatedLog, SettleId, Waiter};
 
@@ -71,8 +69,7 @@ impl Settles {
         }
         let is_uncounted =
             settle.settlement == Settlement::Return && log.machine().is_uncounted(settle.cause);
-        let checked = check_reject(log, ctx, settle)
-            .and_then(|()| consumers.check_delivered(ctx, key, &settle.ranges));
+        let checked = consumers.check_delivered(ctx, key, &settle.ranges);
         let settled = checked.and_then(|()| match is_uncounted {
             true => log.machine_mut().release(key.0, settle.epoch, settle.cause, &settle.ranges),
             false => log.machine_mut().settle(key.0, settle.epoch, &settle.ranges),
@@ -164,9 +161,7 @@ fn annotate(
     annotations: &Bytes,
 ) {
     let all = ranges.iter().map(|range| range.count()).sum();
-    let (left_out, reason) = if !ctx.brokers.annotate_records {
-        (all, "the cluster's upgrade is not finalized")
-    } else if changes_group(log, annotations) {
+    let (left_out, reason) = if changes_group(log, annotations) {
         (all, "they would change the message's group")
     } else {
         let (record, left_out) = log.machine().annotate(ranges, annotations);
@@ -185,29 +180,6 @@ fn annotate(
 fn changes_group(log: &ReplicatedLog, annotations: &Bytes) -> bool {
     let Some(GroupBy::Header(name)) = &log.definition().behavior.group_by else { return false };
     find_header(annotations, name).is_some()
-}
-
-/// Refuses a reject whose dead-letter record a live broker could not read. Confirming it and then
-/// requeuing the message would redeliver it (guarantee G3).
-fn check_reject(
-    log: &ReplicatedLog,
-    ctx: &ShardContext,
-    settle: &ConsumerSettle,
-) -> Result<(), ErrorBody> {
-    if settle.settlement == Settlement::Reject
-        && log.definition().dead_letters.exchange.is_some()
-        && let Some(old) = broker_below_feature_level(ctx, FEATURE_LEVEL_DEAD_LETTERS)
-    {
-        let text = format!(
-            "broker {} runs version {}, which does not support dead letters, and queue {} has a \
-             dead-letter exchange; upgrade all brokers first",
-            old.incarnation.broker,
-            old.version,
-            log.name()
-        );
-        return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
-    }
-    Ok(())
 }
 
 fn settle_record(kind: SettleKind, ranges: Vec<OffsetRange>) -> Option<Record> {

@@ -5,7 +5,6 @@ use super::*;
 impl Fixture {
     fn with_credit(credit: u32, drains: bool) -> Fixture {
         let mut fixture = Fixture::new(SubscribeOptions { uses_credit: true, ..PUSH });
-        fixture.state.set_states_causes(true);
         fixture.state.set_credit(credit, drains);
         fixture
     }

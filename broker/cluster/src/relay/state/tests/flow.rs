@@ -114,7 +114,6 @@ fn a_cancelled_subscription_attaches_again_only_to_keep_its_messages() {
 #[test]
 fn an_abandoned_subscription_returns_its_inbox_and_keeps_what_was_taken() {
     let mut fixture = Fixture::holding(1);
-    fixture.state.set_states_causes(true);
     fixture.deliver(run(1..3));
     fixture.event(Event::Lost(ErrorBody::unknown(ErrorCode::NotLeader, "lost")));
     fixture.state.abandon();
@@ -129,7 +128,6 @@ fn an_abandoned_subscription_returns_its_inbox_and_keeps_what_was_taken() {
 #[test]
 fn the_inbox_is_released_only_after_the_leader_has_stopped_sending() {
     let mut fixture = Fixture::holding(1);
-    fixture.state.set_states_causes(true);
     fixture.deliver(run(1..2));
     fixture.state.set_prefetch(1);
     assert!(!fixture.state.release_inbox());
@@ -141,17 +139,6 @@ fn the_inbox_is_released_only_after_the_leader_has_stopped_sending() {
     let (cause, ranges) = (RequeueCause::Unsent, ranges(&[(1, 3)]));
     assert_eq!(fixture.output(), [Output::Requeue { number: 1, epoch: Epoch(1), cause, ranges }]);
     assert_eq!(fixture.take_all(), []);
-}
-
-#[test]
-fn an_older_leader_gets_no_prefetch_of_0_and_no_requeue_cause() {
-    let mut fixture = Fixture::holding(1);
-    fixture.state.set_prefetch(0);
-    fixture.state.settle_as((Settlement::Return, RequeueCause::Returned), &[0..1, 1..1]);
-    let output = fixture.output();
-    assert!(matches!(output[0], Output::Regulate(Flow { prefetch: 1, .. })));
-    assert_eq!(output[1..], [settle_frame(1, 1, Settlement::Return, &[(0, 1)])]);
-    assert_eq!(fixture.state.delivered(), None);
 }
 
 #[test]

@@ -14,7 +14,6 @@ mod session;
 
 use std::time::Instant;
 
-use bellwether_coordinator::records::FEATURE_LEVEL_FOLLOWER_READS;
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerIncarnation;
@@ -246,7 +245,7 @@ impl FollowerReads {
     fn report(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         if self.session.is_none()
             && let Some((leader, epoch)) = log.readable_under()
-            && accepts_reports(ctx, leader)
+            && is_registered(ctx, leader)
         {
             self.session = Some(Session::new(leader, epoch, ctx.now));
         }
@@ -278,10 +277,8 @@ fn is_isr_member(log: &ReplicatedLog) -> bool {
         && replica.state().is_some_and(|(state, _)| state.isr.contains(&replica.member()))
 }
 
-/// An older leader would close the peer connection on a report.
-fn accepts_reports(ctx: &ShardContext, leader: BrokerIncarnation) -> bool {
-    let record = ctx.brokers.brokers.iter().find(|record| record.incarnation == leader);
-    record.is_some_and(|record| record.feature_level >= FEATURE_LEVEL_FOLLOWER_READS)
+fn is_registered(ctx: &ShardContext, broker: BrokerIncarnation) -> bool {
+    ctx.brokers.brokers.iter().any(|record| record.incarnation == broker)
 }
 
 /// Even a stopped follower must not end a reader, because another replica can serve it.
