@@ -48,7 +48,7 @@ pub fn warn_if_literal(path: &Path) -> Option<String> {
 }
 
 fn expand_home(path: PathBuf) -> Result<PathBuf, &'static str> {
-    // Release 0.1.0 took `~` literally. A broker that left such a directory would start empty.
+    // Data may lie under a directory that is literally named `~`. Without it, a broker starts empty.
     let below_home = path.strip_prefix("~").ok().filter(|_| !holds_data(&path));
     let Some(below_home) = below_home else { return Ok(path) };
     let home = std::env::home_dir().filter(|home| home.is_absolute());

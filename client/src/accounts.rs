@@ -5,7 +5,6 @@ use bellwether_protocol::client::{
     Account, AccountRequest, AccountResponse, PolicyDetails, Put, PutOutcome, Request, Response,
     VirtualHostSummary,
 };
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::{Credentials, Password};
 use bellwether_protocol::secret::Secret;
@@ -21,19 +20,7 @@ impl Client {
     /// # Errors
     /// Returns [`ManageError`].
     pub async fn put(&self, put: Put) -> Result<PutOutcome, ManageError> {
-        let restricted = match &put {
-            Put::Account(update) if !update.set_topics.is_empty() => Some(update.user.clone()),
-            _ => None,
-        };
-        let outcome = self.put_with(put, false).await?;
-        // An older broker skips the fields that it does not know.
-        if let Some(user) = restricted
-            && self.account(&user, false).await?.is_some_and(|stored| stored.topics.is_empty())
-        {
-            let text = "this broker does not support topic permissions; upgrade all brokers first";
-            return Err(CallError::Refused(ErrorBody::not_done(ErrorCode::NotAllowed, text)).into());
-        }
-        Ok(outcome)
+        self.put_with(put, false).await
     }
 
     /// Reports what [`Client::put`] would do, and changes nothing. The user of a grant need not
@@ -51,25 +38,21 @@ impl Client {
     /// # Errors
     /// Returns [`ManageError`].
     pub async fn accounts(&self, secrets: bool) -> Result<Vec<Account>, ManageError> {
-        self.accounts_if_supported(secrets).await?.ok_or_else(too_old)
+        Ok(self.all_accounts(secrets).await?)
     }
 
-    /// Reads all pages of accounts. `None` if the broker is too old.
-    pub(crate) async fn accounts_if_supported(
-        &self,
-        secrets: bool,
-    ) -> Result<Option<Vec<Account>>, CallError> {
+    /// Reads all pages of accounts.
+    pub(crate) async fn all_accounts(&self, secrets: bool) -> Result<Vec<Account>, CallError> {
         let mut all: Vec<Account> = Vec::new();
         loop {
             let after = all.last().map(|account| account.user.clone());
             let request = Request::Accounts(AccountRequest::ListAccounts { after, secrets });
-            let page = match self.call_if_supported(request).await? {
-                Some(Response::Accounts(AccountResponse::Accounts(page))) => page,
-                Some(other) => return Err(unexpected(&other)),
-                None => return Ok(None),
+            let page = match self.call(request).await? {
+                Response::Accounts(AccountResponse::Accounts(page)) => page,
+                other => return Err(unexpected(&other)),
             };
             if page.is_empty() {
-                return Ok(Some(all));
+                return Ok(all);
             }
             all.extend(page);
         }
@@ -212,17 +195,11 @@ impl Client {
         &self,
         request: AccountRequest,
     ) -> Result<AccountResponse, ManageError> {
-        match self.call_if_supported(Request::Accounts(request)).await? {
-            Some(Response::Accounts(response)) => Ok(response),
-            Some(other) => Err(unexpected(&other).into()),
-            None => Err(too_old()),
+        match self.call(Request::Accounts(request)).await? {
+            Response::Accounts(response) => Ok(response),
+            other => Err(unexpected(&other).into()),
         }
     }
-}
-
-fn too_old() -> ManageError {
-    let message = "the broker is too old for this request; upgrade all brokers".to_owned();
-    ManageError::Unsupported { message }
 }
 
 pub(crate) fn unexpected_account(response: AccountResponse) -> ManageError {

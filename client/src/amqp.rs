@@ -8,6 +8,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::names::{ExchangeName, QueueName};
 
 use crate::client::{Client, expect_done};
+use crate::declare::refuse_arguments;
 use crate::error::{DeclareError, QueryError, unexpected};
 
 /// # Administration: AMQP declarations
@@ -58,11 +59,9 @@ impl Client {
         after: Option<Destination>,
     ) -> Result<Vec<(Destination, AmqpDeclaration)>, QueryError> {
         let request = Request::Amqp(AmqpRequest::ListDeclarations { after });
-        match self.call_if_supported(request).await? {
-            Some(Response::AmqpDeclarations(page)) => Ok(page),
-            Some(other) => Err(unexpected(&other).into()),
-            // Nothing can be declared over AMQP while an older broker is in the cluster.
-            None => Ok(Vec::new()),
+        match self.call(request).await? {
+            Response::AmqpDeclarations(page) => Ok(page),
+            other => Err(unexpected(&other).into()),
         }
     }
 
@@ -79,25 +78,9 @@ impl Client {
         declaration: AmqpDeclaration,
     ) -> Result<(), DeclareError> {
         let queue = QueueName::new(queue)?;
+        refuse_arguments(&options, "a declaration with its own arguments")?;
         let request = Request::Amqp(AmqpRequest::DeclareQueue { queue, options, declaration });
         expect_done(&self.call(request).await?).map_err(DeclareError::from)
-    }
-
-    /// Creates a queue with options that only `arguments` can state.
-    pub(crate) async fn declare_with_arguments(
-        &self,
-        queue: &str,
-        mut arguments: serde_json::Value,
-        options: QueueOptions,
-    ) -> Result<(), DeclareError> {
-        // With these arguments the queue behaves like a native one: it has a default delivery
-        // limit, and keeps unroutable dead letters.
-        arguments["x-queue-type"] = "quorum".into();
-        if options.dead_letters.exchange.is_some() {
-            arguments["x-dead-letter-strategy"] = "at-least-once".into();
-        }
-        let declaration = AmqpDeclaration { durable: true, arguments: arguments.to_string() };
-        self.declare_amqp_queue(queue, options, declaration).await
     }
 
     /// Creates an exchange as an AMQP client would, so its alternate need not exist. Succeeds if

@@ -4,7 +4,7 @@ use bellwether_protocol::client::{
     BackupRequest, BackupResponse, BackupStep, KeyPosition, QueueOutline, QueueSummary, Request,
     Response, SavedCursor,
 };
-use bellwether_protocol::error::{BrokerAddress, ErrorCode};
+use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_protocol::names::QueueName;
 use bellwether_protocol::saved::SavedPage;
@@ -117,15 +117,12 @@ impl QueueBackup {
         let mut pages = Vec::new();
         let mut position = Some(KeyPosition::default());
         while let Some(from) = position {
-            match self.call(BackupStep::ExportKeys { from }).await {
-                Ok(BackupResponse::Keys { page, next }) => {
+            match self.call(BackupStep::ExportKeys { from }).await? {
+                BackupResponse::Keys { page, next } => {
                     pages.extend((!page.is_empty()).then_some(page));
                     position = next;
                 }
-                Ok(other) => return Err(mismatch(other)),
-                // A cluster with an older broker has no keys.
-                Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => break,
-                Err(error) => return Err(error),
+                other => return Err(mismatch(other)),
             }
         }
         Ok(pages)

@@ -12,7 +12,7 @@ impl Client {
     /// adds the planned moves. Changes nothing, and needs the monitoring tag.
     ///
     /// # Errors
-    /// Returns [`QueryError`]. A broker older than 0.1.4 refuses the request.
+    /// Returns [`QueryError`].
     pub async fn balance_report(&self, preview: bool) -> Result<BalanceReport, QueryError> {
         match self.call(Request::Balance { preview }).await? {
             Response::Balance(report) => Ok(*report),

@@ -111,13 +111,6 @@ impl BrowsedMessage {
         self.returns
     }
 
-    /// Deprecated alias of [`Self::requeue_count`].
-    #[deprecated(note = "use `requeue_count`")]
-    #[must_use]
-    pub fn returns(&self) -> u32 {
-        self.requeue_count()
-    }
-
     /// When the queue's leader accepted the message, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn time_ms(&self) -> u64 {

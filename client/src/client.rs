@@ -64,7 +64,7 @@ pub struct Described {
     pub counts: QueueCounts,
 }
 
-/// # Connecting, declaring, publishing and consuming
+/// # Connecting, routing, publishing and consuming
 impl Client {
     /// Connects to any of the bootstrap `brokers`, each given as `host:port`, and discovers the
     /// rest of the cluster from it.
@@ -131,34 +131,6 @@ impl Client {
         match tokio::time::timeout(deadline, connecting).await {
             Ok(connected) => connected.map(|()| Client { cluster, rpc: Arc::default() }),
             Err(_) => Err(ConnectError::Unreachable { waited: started.elapsed(), last }),
-        }
-    }
-
-    /// Declares a queue with three replicas. Succeeds if it already exists with the same options.
-    ///
-    /// # Errors
-    /// Returns [`DeclareError`]. Its `outcome` tells whether the operation definitely had no
-    /// effect.
-    pub async fn declare(&self, queue: impl AsRef<str>) -> Result<Declared, DeclareError> {
-        self.declare_with(queue, QueueOptions::default()).await
-    }
-
-    /// Declares a queue with `options`. Succeeds if it already exists with the same options.
-    ///
-    /// # Errors
-    /// Returns [`DeclareError`]. Its `outcome` tells whether the operation definitely had no
-    /// effect.
-    pub async fn declare_with(
-        &self,
-        queue: impl AsRef<str>,
-        options: QueueOptions,
-    ) -> Result<Declared, DeclareError> {
-        let queue = QueueName::new(queue)?;
-        match self.call(Request::DeclareQueue { queue, options }).await? {
-            Response::Declared { created, queue, warning } => {
-                Ok(Declared { created, queue: *queue, warning })
-            }
-            other => Err(unexpected(&other).into()),
         }
     }
 
@@ -230,7 +202,8 @@ impl Client {
     }
 
     /// Lists the name and declared options of every queue in the virtual host, sorted by name.
-    /// These are enough to redeclare the queues.
+    /// These are enough to redeclare the queues. Groups and deduplication are not among them:
+    /// [`Client::amqp_declarations`] lists those.
     ///
     /// # Errors
     /// Returns [`QueryError`].

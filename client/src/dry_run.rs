@@ -3,7 +3,8 @@
 use bellwether_protocol::client::{DryRun, QuotaUsage, Request, Response};
 
 use crate::client::Client;
-use crate::error::{CallError, QueryError, unexpected};
+use crate::declare::{needs_arguments, refuse_arguments, take_declaration};
+use crate::error::{CallError, ErrorCode, QueryError, unexpected};
 
 /// A broker's answer to [`Client::dry_run`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,7 +15,7 @@ pub enum DryRunAnswer {
     Accepted(Vec<QuotaUsage>),
     /// The broker would refuse the operation, for this reason.
     Refused(String),
-    /// The broker runs a version without dry runs.
+    /// The broker does not know this kind of operation.
     Unsupported,
 }
 
@@ -24,11 +25,19 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`QueryError`] if no broker answered.
-    pub async fn dry_run(&self, operation: DryRun) -> Result<DryRunAnswer, QueryError> {
-        match self.call_if_supported(Request::DryRun(operation)).await {
-            Ok(Some(Response::Counted(quotas))) => Ok(DryRunAnswer::Accepted(quotas)),
-            Ok(Some(other)) => Err(unexpected(&other).into()),
-            Ok(None) => Ok(DryRunAnswer::Unsupported),
+    pub async fn dry_run(&self, mut operation: DryRun) -> Result<DryRunAnswer, QueryError> {
+        if let DryRun::DeclareQueue { options, amqp, .. } = &mut operation {
+            if amqp.is_none() && needs_arguments(options) {
+                *amqp = Some(take_declaration(options));
+            }
+            refuse_arguments(options, "a declaration with its own arguments")?;
+        }
+        match self.call(Request::DryRun(operation)).await {
+            Ok(Response::Counted(quotas)) => Ok(DryRunAnswer::Accepted(quotas)),
+            Ok(other) => Err(unexpected(&other).into()),
+            Err(CallError::Refused(error)) if error.code == ErrorCode::MalformedFrame => {
+                Ok(DryRunAnswer::Unsupported)
+            }
             Err(CallError::Refused(error)) => Ok(DryRunAnswer::Refused(error.message)),
             Err(error) => Err(error.into()),
         }

@@ -35,17 +35,6 @@ pub(crate) fn aborted(cause: &str) -> ConsumeError {
     ConsumeError::Refused { code: ErrorCode::ShuttingDown, message: cause.to_owned() }
 }
 
-/// Explains the error with which a leader before 0.1.5 answers a request that it does not know.
-pub(crate) fn explain_old_leader(error: CallError, action: &str) -> CallError {
-    match error {
-        CallError::Refused(ErrorBody { code: ErrorCode::MalformedFrame, .. }) => {
-            let text = format!("a broker is too old to {action}; upgrade all brokers first");
-            CallError::Refused(ErrorBody::not_done(ErrorCode::NotAllowed, text))
-        }
-        other => other,
-    }
-}
-
 macro_rules! operation_error {
     (
         $(#[$doc:meta])* $name:ident {
@@ -202,7 +191,7 @@ operation_error! {
     PauseError {
         /// The queue does not exist. Not done.
         NoSuchQueue = NoSuchQueue;
-        /// This kind of queue cannot be paused, or a broker is older than 0.1.5. Not done.
+        /// This kind of queue cannot be paused. Not done.
         NotAllowed = NotAllowed;
     }
 }
@@ -245,7 +234,7 @@ operation_error! {
         NoSuchQueue = NoSuchQueue;
         /// The change is invalid, or names a broker that cannot take the queue. Not done.
         Invalid = InvalidOption;
-        /// The broker is older than 0.1.4. Not done.
+        /// The broker does not know the request. Not done.
         Unsupported = MalformedFrame;
     }
 }
@@ -274,7 +263,7 @@ operation_error! {
         LimitReached = LimitReached;
         /// The user lacks a tag. Not done.
         AccessRefused = AccessRefused;
-        /// The broker is too old for the request. Not done.
+        /// The broker does not know the request. Not done.
         Unsupported = MalformedFrame;
     }
 }

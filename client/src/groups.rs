@@ -1,14 +1,14 @@
-//! Message groups: declaring a grouped queue, and inspecting its groups.
+//! Message groups: inspecting the groups of a grouped queue.
 
 use bellwether_protocol::client::{
-    BacklogRequest, BacklogResponse, GroupSummary, QueueOptions, Request, Response,
+    BacklogRequest, BacklogResponse, GroupSummary, Request, Response,
 };
-use bellwether_protocol::groups::{GROUP_BY_ARGUMENT, GroupBy};
+use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::names::QueueName;
 use bytes::Bytes;
 
 use crate::client::Client;
-use crate::error::{DeclareError, QueryError, unexpected};
+use crate::error::{QueryError, unexpected};
 
 /// The groups of a queue, from [`Client::groups`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,32 +42,6 @@ pub struct Group {
 
 /// # Administration: message groups
 impl Client {
-    /// Creates a queue that delivers each group's messages one at a time and in order. Succeeds if
-    /// it exists with the same grouping.
-    ///
-    /// ```no_run
-    /// use bellwether_client::{GroupBy, Message, QueueOptions};
-    /// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// let by_customer = GroupBy::Header("customer".to_owned());
-    /// client.declare_grouped("orders", &by_customer, QueueOptions::default()).await?;
-    ///
-    /// let producer = client.producer().to_queue("orders").start().await?;
-    /// producer.send_and_confirm(Message::new("created").with_header("customer", "17")?).await?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// Returns [`DeclareError`], also if `options` has priorities or a single active consumer.
-    pub async fn declare_grouped(
-        &self,
-        queue: impl AsRef<str>,
-        group_by: &GroupBy,
-        options: QueueOptions,
-    ) -> Result<(), DeclareError> {
-        let arguments = serde_json::json!({ GROUP_BY_ARGUMENT: group_by.to_string() });
-        self.declare_with_arguments(queue.as_ref(), arguments, options).await
-    }
-
     /// Counts the groups of a grouped queue, and lists up to `limit` of the longest ones and of
     /// those that wait for a retry. The highest limit is 1,000.
     ///

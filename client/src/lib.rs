@@ -78,7 +78,7 @@
 
 // Rustdoc lists the methods of `Client` in this order, so those for applications come first.
 mod client;
-mod deduplication;
+mod declare;
 mod monitor;
 #[doc(hidden)]
 pub mod settings;
@@ -138,8 +138,9 @@ pub use bellwether_protocol::arguments::{
     Argument, Arguments, InvalidArguments, MatchMode, Real, X_MATCH,
 };
 pub use bellwether_protocol::client::{
-    Binding, DeadLetters, Destination, ExchangeKind, ExchangeOptions, Lifetime, Overflow,
-    QueueClass, QueueCounts, QueueLimits, QueueOptions, QueueSummary, RetryDelays, Withheld,
+    Binding, DeadLetters, Deduplication, Destination, ExchangeKind, ExchangeOptions, Lifetime,
+    Overflow, QueueClass, QueueCounts, QueueLimits, QueueOptions, QueueSummary, RetryDelays,
+    Withheld,
 };
 pub use bellwether_protocol::groups::{GroupBy, InvalidGroupBy};
 pub use bellwether_protocol::headers::{HeaderValue, Headers, InvalidHeaders};
@@ -154,7 +155,6 @@ pub use consumer::{
     Consumer, ConsumerBuilder, Delivery, MockOutcome, Puller, Settled, Verdict, Worker,
     WorkerSummary,
 };
-pub use deduplication::Deduplication;
 pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, ErrorCode, FlushError,
     InvalidName, Outcome, ProducerError, PublishError, PurgeError, QueryError, SettleError,

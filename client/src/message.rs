@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use bellwether_protocol::deduplication::KEY_HEADER;
 use bellwether_protocol::headers::{HeaderValue, Headers, InvalidHeaders};
 use bellwether_protocol::message::{DELAY_MS_MAX, PRIORITY_MAX, Properties, Schedule, TTL_MS_MAX};
 use bellwether_protocol::names::{ExchangeName, InvalidName, RoutingKey};
@@ -189,6 +190,14 @@ impl Message {
         value: impl Into<String>,
     ) -> Result<Message, InvalidMessage> {
         self.with_header_value(name.into(), HeaderValue::Text(value.into()))
+    }
+
+    /// Sets the key by which a deduplicating queue or exchange recognizes this message.
+    ///
+    /// # Errors
+    /// The headers would be too large.
+    pub fn with_deduplication_key(self, key: impl Into<String>) -> Result<Message, InvalidMessage> {
+        self.with_header(KEY_HEADER, key)
     }
 
     pub(crate) fn with_header_value(

@@ -33,7 +33,7 @@ impl Client {
     /// or any queue. Each rack names up to `limit` queues.
     ///
     /// # Errors
-    /// Returns [`QueryError`]. A broker older than 0.1.3 refuses the request.
+    /// Returns [`QueryError`].
     pub async fn broker_conditions(
         &self,
         queue: Option<&str>,
@@ -94,12 +94,6 @@ impl Client {
             Response::Plan { moves, more } => Ok((moves, more)),
             other => Err(unexpected(&other).into()),
         }
-    }
-
-    /// Deprecated alias of [`Self::rebalance_plan`].
-    #[deprecated(note = "use `rebalance_plan`")]
-    pub async fn plan(&self) -> Result<(Vec<PlannedMove>, bool), QueryError> {
-        self.rebalance_plan().await
     }
 
     /// Lists queues with a replica or leadership that no broker can take over, naming up to `limit`
@@ -227,7 +221,7 @@ impl Client {
     /// messages of the queues that one broker leads.
     ///
     /// # Errors
-    /// As for [`Self::health_report`]. An older broker refuses the request.
+    /// As for [`Self::health_report`].
     pub async fn blocked_transfers(
         &self,
         broker: &BrokerAddress,
@@ -245,7 +239,7 @@ impl Client {
     /// indexes. Those that the broker leads refuse publishes.
     ///
     /// # Errors
-    /// As for [`Self::health_report`]. An older broker refuses the request.
+    /// As for [`Self::health_report`].
     pub async fn index_overruns(
         &self,
         broker: &BrokerAddress,
@@ -261,7 +255,7 @@ impl Client {
     /// Asks the broker that is the controller how far its replica moves have come.
     ///
     /// # Errors
-    /// As for [`Self::health_report`]. An older broker refuses the request.
+    /// As for [`Self::health_report`].
     pub async fn move_progress(
         &self,
         controller: &BrokerAddress,
@@ -271,17 +265,6 @@ impl Client {
             Response::MoveProgress(progress) => Ok(progress),
             other => Err(unexpected(&other).into()),
         }
-    }
-
-    /// Deprecated alias of [`Self::health_report`].
-    #[deprecated(note = "use `health_report`")]
-    pub async fn attention(
-        &self,
-        broker: &BrokerAddress,
-        limit: u32,
-        timeout: Duration,
-    ) -> Result<HealthReport, QueryError> {
-        self.health_report(broker, limit, timeout).await
     }
 
     /// Lists recent leader elections, newest first, for one queue or for the whole virtual host.

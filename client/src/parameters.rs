@@ -34,10 +34,7 @@ impl Client {
     /// # Errors
     /// Returns [`ManageError`].
     pub async fn limit_parameters(&self) -> Result<Vec<Parameter>, ManageError> {
-        let mut all = self.list_parameters(AccountRequest::ListLimits).await?;
-        // An older broker answers with its links.
-        all.retain(|parameter| !parameter.component.is_link());
-        Ok(all)
+        self.list_parameters(AccountRequest::ListLimits).await
     }
 
     /// Creates or replaces a parameter. Idempotent. A link requires a policymaker, and any other
@@ -89,12 +86,9 @@ impl Client {
         &self,
         request: AccountRequest,
     ) -> Result<Vec<Parameter>, ManageError> {
-        match self.call_accounts(request).await {
-            Ok(AccountResponse::Parameters(parameters)) => Ok(parameters),
-            Ok(other) => Err(unexpected_account(other)),
-            // A cluster with an older broker cannot have any.
-            Err(ManageError::Unsupported { .. }) => Ok(Vec::new()),
-            Err(error) => Err(error),
+        match self.call_accounts(request).await? {
+            AccountResponse::Parameters(parameters) => Ok(parameters),
+            other => Err(unexpected_account(other)),
         }
     }
 

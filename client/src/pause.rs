@@ -1,10 +1,10 @@
 //! Pausing and resuming a queue's deliveries.
 
-use bellwether_protocol::client::{Request, Response};
+use bellwether_protocol::client::Request;
 use bellwether_protocol::names::QueueName;
 
-use crate::client::Client;
-use crate::error::{CallError, PauseError, explain_old_leader, unexpected};
+use crate::client::{Client, expect_done};
+use crate::error::{CallError, PauseError};
 
 /// # Administration: pausing queues
 impl Client {
@@ -27,10 +27,6 @@ impl Client {
     }
 
     async fn set_paused(&self, queue: QueueName, paused: bool) -> Result<(), CallError> {
-        match self.call(Request::PauseQueue { queue, paused }).await {
-            Ok(Response::Done) => Ok(()),
-            Ok(other) => Err(unexpected(&other)),
-            Err(error) => Err(explain_old_leader(error, "pause a queue")),
-        }
+        expect_done(&self.call(Request::PauseQueue { queue, paused }).await?)
     }
 }

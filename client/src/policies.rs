@@ -41,11 +41,9 @@ impl Client {
     /// # Errors
     /// Returns [`QueryError`].
     pub async fn policies(&self) -> Result<Vec<Policy>, QueryError> {
-        // An older broker has no policies.
-        match self.call_if_supported(Request::ListPolicies).await? {
-            Some(Response::Policies(policies)) => Ok(policies),
-            Some(other) => Err(unexpected(&other).into()),
-            None => Ok(Vec::new()),
+        match self.call(Request::ListPolicies).await? {
+            Response::Policies(policies) => Ok(policies),
+            other => Err(unexpected(&other).into()),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bellwether_protocol::client::{
     IdentityPage, RecoveryRequest, RecoveryResponse, ReplicaEvidence, Request, Response,
 };
-use bellwether_protocol::error::{BrokerAddress, ErrorCode};
+use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{BrokerId, Epoch, Offset, QueueId};
 use bellwether_protocol::names::QueueName;
 
@@ -28,26 +28,24 @@ impl BrokerRecovery {
         BrokerRecovery { client: client.clone(), broker: broker.clone(), timeout }
     }
 
-    /// See [`RecoveryRequest::Evidence`]. `None` also if the broker is older than 0.1.6.
+    /// See [`RecoveryRequest::Evidence`]. `None` if the broker has no replica.
     pub async fn evidence(&self, queue: &QueueName) -> Result<Option<ReplicaEvidence>, QueryError> {
-        match self.query(RecoveryRequest::Evidence(queue.clone())).await? {
-            Some(RecoveryResponse::Evidence(evidence)) => Ok(evidence),
-            Some(other) => Err(mismatch(other).into()),
-            None => Ok(None),
+        match self.call(RecoveryRequest::Evidence(queue.clone())).await? {
+            RecoveryResponse::Evidence(evidence) => Ok(evidence),
+            other => Err(mismatch(other).into()),
         }
     }
 
-    /// See [`RecoveryRequest::Identities`]. `None` if the broker is older than 0.1.6.
+    /// See [`RecoveryRequest::Identities`].
     pub async fn identities(
         &self,
         queue: QueueId,
         after: Epoch,
         from: (Offset, u64),
-    ) -> Result<Option<IdentityPage>, QueryError> {
-        match self.query(RecoveryRequest::Identities { queue, after, from }).await? {
-            Some(RecoveryResponse::Identities(page)) => Ok(Some(page)),
-            Some(other) => Err(mismatch(other).into()),
-            None => Ok(None),
+    ) -> Result<IdentityPage, QueryError> {
+        match self.call(RecoveryRequest::Identities { queue, after, from }).await? {
+            RecoveryResponse::Identities(page) => Ok(page),
+            other => Err(mismatch(other).into()),
         }
     }
 
@@ -56,17 +54,6 @@ impl BrokerRecovery {
         match self.call(RecoveryRequest::ForgetFiles(of)).await? {
             RecoveryResponse::Done => Ok(()),
             other => Err(mismatch(other).into()),
-        }
-    }
-
-    /// `None` if the broker does not know the request.
-    async fn query(
-        &self,
-        request: RecoveryRequest,
-    ) -> Result<Option<RecoveryResponse>, QueryError> {
-        match self.call(request).await.map_err(QueryError::from) {
-            Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => Ok(None),
-            answer => answer.map(Some),
         }
     }
 

@@ -7,7 +7,7 @@ use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX};
 use bellwether_protocol::names::QueueName;
 
 use crate::client::Client;
-use crate::error::{CallError, PurgeError, QueryError, explain_old_leader, unexpected};
+use crate::error::{CallError, PurgeError, QueryError, unexpected};
 use crate::scheduled::partly_done;
 
 /// # Administration: removing messages
@@ -65,7 +65,7 @@ impl Client {
                 true => self.call(request).await,
                 false => self.call_once(request).await.map_err(|error| partly_done(error, removed)),
             };
-            match answer.map_err(|error| explain_old_leader(error, "act on chosen messages"))? {
+            match answer? {
                 Response::Backlog(BacklogResponse::Changed { messages }) => removed += messages,
                 other => return Err(unexpected(&other)),
             }

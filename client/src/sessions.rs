@@ -26,12 +26,9 @@ impl Client {
     /// # Errors
     /// Returns [`ManageError`].
     pub async fn topic_totals(&self) -> Result<Vec<TopicTotals>, ManageError> {
-        match self.call_sessions(SessionsRequest::Totals, &mut Target::Anywhere).await {
-            Ok(SessionsResponse::Totals(hosts)) => Ok(hosts),
-            Ok(other) => Err(mismatch(other)),
-            // A cluster with an older broker has no topic log.
-            Err(ManageError::Unsupported { .. }) => Ok(Vec::new()),
-            Err(error) => Err(error),
+        match self.call_sessions(SessionsRequest::Totals, &mut Target::Anywhere).await? {
+            SessionsResponse::Totals(hosts) => Ok(hosts),
+            other => Err(mismatch(other)),
         }
     }
 
@@ -139,10 +136,7 @@ impl Client {
                     }
                 }
                 Ok(other) => return Err(mismatch(other).into()),
-                // A cluster with an older broker has no topic log.
-                Err(ManageError::Unsupported { .. }) if transfer.offset == 0 => {
-                    return write(0, &[]).map(|()| 0);
-                }
+
                 Err(error) => transfer = transfer.restarted(error)?,
             }
         }

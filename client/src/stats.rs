@@ -29,7 +29,6 @@ pub use bellwether_protocol::client::stats::{
 pub use bellwether_protocol::client::stats::{PortLoad, SHED_COUNT_MAX, ShedOutcome, ShedRequest};
 use bellwether_protocol::client::stats::{StatsRequest, StatsResponse};
 use bellwether_protocol::client::{Request, Response};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 
 use crate::client::Client;
@@ -41,8 +40,7 @@ impl Client {
     /// client's virtual host, selects the virtual hosts.
     ///
     /// # Errors
-    /// Returns [`QueryError`], with [`ErrorCode::InvalidOption`] for an invalid filter. All
-    /// statistics fail with [`ErrorCode::UnsupportedVersion`] on a broker that is too old.
+    /// Returns [`QueryError`], with [`InvalidOption`](crate::ErrorCode::InvalidOption) for an invalid filter.
     pub async fn queue_stats(&self, query: &QueueQuery) -> Result<Page<QueueStats>, QueryError> {
         let request = |offset, limit| {
             let mut query = query.clone();
@@ -245,13 +243,9 @@ impl Client {
     }
 
     async fn call_stats(&self, request: StatsRequest) -> Result<StatsResponse, CallError> {
-        match self.call_if_supported(Request::Stats(request)).await? {
-            Some(Response::Stats(response)) => Ok(response),
-            Some(other) => Err(unexpected(&other)),
-            None => {
-                let text = "this broker is too old to report statistics; upgrade it";
-                Err(CallError::Refused(ErrorBody::not_done(ErrorCode::UnsupportedVersion, text)))
-            }
+        match self.call(Request::Stats(request)).await? {
+            Response::Stats(response) => Ok(response),
+            other => Err(unexpected(&other)),
         }
     }
 }

@@ -70,14 +70,8 @@ impl Client {
     /// # Errors
     /// Returns [`QueryError`].
     pub async fn credentials(&self) -> Result<Vec<(UserName, Credentials)>, QueryError> {
-        if let Some(accounts) = self.accounts_if_supported(true).await? {
-            let keys = |account: Account| Some((account.user, account.secret?.scram?));
-            return Ok(accounts.into_iter().filter_map(keys).collect());
-        }
-        match self.call(Request::ListCredentials).await? {
-            Response::Credentials(credentials) => Ok(credentials),
-            other => Err(unexpected(&other).into()),
-        }
+        let keys = |account: Account| Some((account.user, account.secret?.scram?));
+        Ok(self.all_accounts(true).await?.into_iter().filter_map(keys).collect())
     }
 
     /// Creates a user, with no permissions, from credentials exported by [`Client::credentials`].
@@ -111,13 +105,7 @@ impl Client {
     /// # Errors
     /// Returns [`QueryError`].
     pub async fn users(&self) -> Result<Vec<UserSummary>, QueryError> {
-        if let Some(accounts) = self.accounts_if_supported(false).await? {
-            return Ok(accounts.into_iter().map(summary).collect());
-        }
-        match self.call(Request::ListUsers).await? {
-            Response::Users(users) => Ok(users),
-            other => Err(unexpected(&other).into()),
-        }
+        Ok(self.all_accounts(false).await?.into_iter().map(summary).collect())
     }
 
     /// Sets a user's permissions in a virtual host, including for open connections. `None` revokes

@@ -168,8 +168,7 @@ spec:
               --advertise "${HOSTNAME}.bellwether-brokers.bellwether.svc.cluster.local:7400"
               --peer-advertise "${HOSTNAME}.bellwether-brokers.bellwether.svc.cluster.local:7410"
           env:
-            # A broker that lacks its other settings must fail, instead of starting on its own. This
-            # is a variable because, after a rollback, 0.1.2 would refuse the key in the file.
+            # A broker that lacks its other settings must fail, instead of starting on its own.
             - { name: BELLWETHER_STANDALONE, value: "false" }
           ports:
             - { name: clients, containerPort: 7400 }

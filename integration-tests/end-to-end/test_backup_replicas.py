@@ -35,10 +35,9 @@ class Replicas(BackupTest):
     def test_a_smaller_cluster_gets_the_nearest_placement_and_a_warning(self):
         self.cli("backup FILE")
         saved = json.loads(self.file.read_text())
-        self.assertLess(saved["format"], 13)
         saved["queues"] = {"wide": {"replicas": 1, "min_isr": 1}}
         saved["placements"] = {"wide": {"replicas": 5, "pinned": [5, 4, 3, 2, 1]}}
-        self.file.write_text(json.dumps(saved | {"format": 13}))
+        self.file.write_text(json.dumps(saved))
         [warning] = self.cli("restore FILE")["warnings"]
         self.assertIn("queue wide has replicas 3 here and replicas 5, pinned", warning)
         self.assertEqual(self.placement("wide"), (1, 3, False))

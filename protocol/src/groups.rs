@@ -23,7 +23,7 @@ const HEADER_PREFIX: &str = "header:";
 
 /// The part of a message that names its group. As text it is `routing-key`, `group-id` or
 /// `header:NAME`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum GroupBy {
     /// The routing key.

@@ -572,12 +572,6 @@ impl MessageBlockBuilder {
         }
     }
 
-    /// Deprecated alias of [`Self::push_with_properties`].
-    #[deprecated(note = "use `push_with_properties`")]
-    pub fn push_asking(&mut self, headers: Option<&[u8]>, body: &[u8], asks: Properties) {
-        self.push_with_properties(headers, body, asks);
-    }
-
     #[inline]
     fn put(&mut self, fields: u32, headers: Option<&[u8]>, body: &[u8]) {
         self.bytes.reserve(headers.map_or(1, <[u8]>::len) + body.len() + 6);

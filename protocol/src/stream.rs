@@ -225,7 +225,7 @@ pub struct ReadProgress {
     pub is_active: bool,
     /// The lowest offset that it has requeued. Its cursor does not pass that message.
     pub requeued: Option<Offset>,
-    /// `None` if the reader or its last broker is older than release 0.1.5.
+    /// `None` if the reader does not state it.
     pub lineage: Option<Lineage>,
 }
 

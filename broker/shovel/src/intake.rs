@@ -28,8 +28,6 @@ pub(crate) enum Resize {
     Overlap,
     /// The old consumer ends first, because it is exclusive or reads a stream.
     Restart,
-    /// Bellwether 0.1.3 allows neither of the first two.
-    Never,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

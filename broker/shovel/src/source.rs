@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bellwether_amqp::{LINK_2_CAPABILITY, LINK_CAPABILITY, Method};
+use bellwether_amqp::{LINK_CAPABILITY, Method};
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use tokio::time::Instant;
 
@@ -144,8 +144,7 @@ impl Source {
     pub fn adapt(&mut self, cx: &Context<'_>, is_target_native: bool) {
         self.consumer.adapt(cx, self.is_native, is_target_native);
         self.intake.resize = match self.is_native {
-            true if self.connection.server.has_capability(LINK_2_CAPABILITY) => Resize::InPlace,
-            true => Resize::Never,
+            true => Resize::InPlace,
             false if self.consumer.exclusive || self.needs_stream_offset => Resize::Restart,
             false => Resize::Overlap,
         };
@@ -183,8 +182,7 @@ impl Source {
     /// Adjusts the consumer to the demand, and sends the waiting acks and requests.
     pub fn regulate(&mut self, cx: &Context<'_>, mut demand: Demand, prefetch: &mut Prefetch) {
         let max = self.consumer.prefetch;
-        demand.limit =
-            if self.intake.resize == Resize::Never { max } else { demand.limit.min(max) };
+        demand.limit = demand.limit.min(max);
         demand.is_drained &= !self.connection.is_receiving();
         // A restart lets another runner in, which must not find the bindings half made.
         demand.is_drained &= self.requests.is_empty() || self.is_closed();

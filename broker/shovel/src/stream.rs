@@ -55,7 +55,7 @@ impl Probe<'_> {
         if self.start.is_some() {
             return Ok(true);
         }
-        let supports_streams = server.has_streams() || server.is_bellwether_with_streams();
+        let supports_streams = server.has_streams() || server.is_bellwether();
         if !supports_streams {
             return Ok(false);
         }

@@ -1,7 +1,7 @@
 //! The tables of a balance report: the brokers' loads, and running and planned moves.
 
 use bellwether_client::admin::{BrokerUsage, MoveDetail, MoveKind};
-use bellwether_management::operations::balance::{has_details, share};
+use bellwether_management::operations::balance::share;
 use bellwether_management::operations::text::size;
 
 use super::table::{Table, grouped, listed, table};
@@ -42,14 +42,14 @@ fn moves_table(moves: &[MoveDetail], header: &str, amount: fn(&MoveDetail) -> St
             (MoveKind::Copy, Some(_)) => "replica",
             (MoveKind::Copy, None) => "new replica",
         };
-        let has_size = has_details(one) && one.what == MoveKind::Copy;
+        let has_size = one.what == MoveKind::Copy;
         rows.add_row([
             name_of(one),
             what.to_owned(),
             listed(one.from),
             one.to.to_string(),
             listed(has_size.then(|| amount(one))),
-            listed(has_details(one).then_some(&one.reason)),
+            one.reason.clone(),
         ]);
     }
     rows

@@ -101,12 +101,11 @@ async fn declare(
     queue: &str,
     args: &BenchArgs,
 ) -> Result<Option<String>, DeclareError> {
-    let options = QueueOptions { replicas: args.replicas, ..QueueOptions::default() };
-    let Some(keys) = args.keys else {
-        return Ok(client.declare_with(queue, options).await?.warning);
-    };
-    let deduplication = Deduplication::default().cache_ttl(KEY_TTL).cache_size(keys);
-    client.declare_deduplicated(queue, &deduplication, options).await.map(|()| None)
+    let deduplication =
+        args.keys.map(|keys| Deduplication::default().cache_ttl(KEY_TTL).cache_size(keys));
+    let options =
+        QueueOptions { replicas: args.replicas, deduplication, ..QueueOptions::default() };
+    Ok(client.declare_with(queue, options).await?.warning)
 }
 
 async fn measure(client: &Client, queue: &str, args: &BenchArgs) -> Result<Measurement, Failure> {

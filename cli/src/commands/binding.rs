@@ -85,15 +85,5 @@ async fn select(client: &Client, args: ListArgs) -> Result<Vec<Binding>, Failure
     query.exchange = args.exchange;
     query.destination = args.queue.map(Destination::Queue);
     query.name = NameFilter::containing(args.filter.unwrap_or_default());
-    if let Some(page) = client.binding_page(&query).await? {
-        return Ok(page.items);
-    }
-    // An older broker cannot filter.
-    let mut bindings = client.bindings_between(query.exchange, query.destination).await?;
-    let text = query.name.text.to_lowercase();
-    bindings.retain(|one| {
-        let names = [one.exchange.as_str(), one.destination.name(), one.routing_key.as_str()];
-        names.iter().any(|name| name.to_lowercase().contains(&text))
-    });
-    Ok(bindings)
+    Ok(client.binding_page(&query).await?.unwrap_or_default().items)
 }

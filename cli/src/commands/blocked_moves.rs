@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_client::admin::{ClusterStatus, Drain, MoveKind, Stuck};
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueName};
+use bellwether_client::{BrokerId, Client, QueueName};
 use bellwether_management::operations::balance;
 pub use bellwether_management::operations::blocked_moves::{lines, query};
 use bellwether_protocol::names::VirtualHost;
@@ -40,10 +40,7 @@ fn retain_for_drain(stuck: &mut Stuck, drain: Drain) {
 /// One line for each blocked move of `queue`. The broker caps its list, so with thousands of
 /// blocked queues this one may be omitted.
 pub async fn of_queue(client: &Client, queue: &QueueName) -> Result<Vec<String>, Failure> {
-    let mut stuck = match client.stuck(None, u32::MAX).await {
-        Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => return Ok(Vec::new()),
-        answer => answer?,
-    };
+    let mut stuck = client.stuck(None, u32::MAX).await?;
     retain_for_queue(&mut stuck, client.virtual_host(), queue);
     if stuck.queues.is_empty() {
         return Ok(Vec::new());

@@ -20,7 +20,7 @@ use super::table::{
 use super::{ClientArgs, blocked_moves, cluster_status, finalize_upgrade, rack_warnings};
 use crate::outcome::Failure;
 use crate::progress;
-use crate::serve::reconfigure::{check_changeable, prepare_cluster_value};
+use crate::serve::reconfigure::{check_changeable, cluster_value_warnings};
 use crate::signals::Signals;
 
 /// How often drain progress is polled.
@@ -207,7 +207,7 @@ async fn configure(client: &Client, json: bool, command: ConfigCommand) -> Resul
             if value.contains([':', '@']) || key.ends_with("auth") || key.ends_with("key") {
                 check_changeable(&key).map_err(Failure::usage)?;
             }
-            let (value, warnings) = prepare_cluster_value(&key, &value);
+            let warnings = cluster_value_warnings(&key, &value);
             if key == MIN_RACKS && value.parse() == Ok(1) && !force {
                 super::rack_warnings::check_lift(client).await?;
             }

@@ -35,7 +35,7 @@ const FURTHER_OPTIONS: [(&str, &str); 10] = [
     (key::CACHE_TTL, "cache TTL"),
 ];
 
-/// A queue's statistics, or why they are unknown. Brokers of the first release have none.
+/// A queue's statistics, or why they are unknown.
 type Stats = Result<QueueStats, String>;
 
 pub async fn run(client: &Client, name: &QueueName, json: bool) -> Result<(), Failure> {
@@ -148,7 +148,7 @@ async fn counts_of(client: &Client, name: &QueueName) -> Result<Described, Failu
     )))
 }
 
-/// The placement, if it is known. An older broker has none, and a user may lack the monitoring tag.
+/// The placement, if it is known. A user may lack the monitoring tag.
 async fn placement_of(client: &Client, name: &QueueName) -> Option<Placement> {
     let reading = client.place_queue(name, PlacementChange::default());
     tokio::time::timeout(COUNTS_TIMEOUT, reading).await.ok()?.ok()

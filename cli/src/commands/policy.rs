@@ -6,7 +6,6 @@ use bellwether_client::{Client, ExchangeName, Policy, PolicyName, PolicyOptions,
 use bellwether_coordinator::users::Pattern;
 use bellwether_definitions::pattern;
 use bellwether_definitions::policy::{definition, parse};
-use bellwether_management::operations::listings;
 use bellwether_management::operations::option_text::policy_options;
 use bellwether_management::operations::policy_preview::Rule;
 use bellwether_protocol::stream::interval_text;
@@ -172,7 +171,9 @@ pub async fn run(args: PolicyArgs) -> Result<(), Failure> {
     match args.command {
         PolicyCommand::Set(args) => set(&client, *args, json).await,
         PolicyCommand::Delete { name, dry_run } => delete(&client, &name, dry_run, json).await,
-        PolicyCommand::List => list(&listings::policy_details(&client).await?, json),
+        PolicyCommand::List => {
+            list(&client.policy_details().await.map_err(Failure::not_done)?, json)
+        }
     }
 }
 

@@ -53,7 +53,7 @@ impl PolicyChange {
 
     fn warn(preview: Result<Preview, PreviewError>) -> PolicyChange {
         let is_known = preview.is_ok();
-        // An older broker cannot answer, and a policy may be what an incident needs.
+        // The cluster may be unable to answer, and a policy may be what an incident needs.
         let preview = preview.unwrap_or_else(|error| {
             let text = "it is unknown whether this displaces another policy or drops messages";
             Preview { warnings: vec![format!("{text}: {error}")], ..Preview::default() }

@@ -1,11 +1,10 @@
 //! `bellwether queue`: declares and binds queues, and dispatches the other queue subcommands.
 
 use bellwether_client::{
-    Binding, Client, DeclareError, Declared, ExchangeName, GroupBy, Lifetime, QueryError,
-    QueueClass, QueueName, QueueOptions, QueueSummary, RoutingKey,
+    Binding, Client, ExchangeName, GroupBy, Lifetime, QueueClass, QueueName, QueueOptions,
+    QueueSummary, RoutingKey,
 };
 use clap::{Args, Subcommand, ValueEnum};
-use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::ClientArgs;
@@ -286,26 +285,15 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
         limits: args.limits.limits(),
         lifetime: Lifetime { expires_ms: args.limits.expires_ms(), auto_delete: args.auto_delete },
         dead_letters: args.limits.dead_letters(),
+        group_by: args.group_by.clone(),
+        deduplication: args.deduplication.for_queues()?,
     };
     let name = &args.name;
     vhost::note_if_new(client).await?;
     if partitioned::partitions(client, name.as_str()).await?.is_some() {
         print_warning(&format!("this queue has nothing to do with the partitioned stream {name}"));
     }
-    let declared = match (&args.deduplication.for_queues()?, &args.group_by) {
-        (None, None) => client.declare_with(name, options).await?,
-        (None, Some(groups)) => {
-            described(client, name, Box::pin(client.declare_grouped(name, groups, options))).await?
-        }
-        (Some(keys), None) => {
-            described(client, name, Box::pin(client.declare_deduplicated(name, keys, options)))
-                .await?
-        }
-        (Some(keys), Some(groups)) => {
-            let declaration = client.declare_deduplicated_grouped(name, keys, groups, options);
-            described(client, name, Box::pin(declaration)).await?
-        }
-    };
+    let declared = client.declare_with(name, options).await?;
     if let Some(warning) = &declared.warning {
         print_warning(warning);
     }
@@ -324,20 +312,6 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
         "queue {} {how}: replicas on brokers {replicas}, min-isr {}",
         args.name, declared.queue.min_isr
     ))
-}
-
-/// The broker answers this declaration without the queue, so that is read before and after.
-async fn described(
-    client: &Client,
-    name: &QueueName,
-    declaration: BoxFuture<'_, Result<(), DeclareError>>,
-) -> Result<Declared, Failure> {
-    let created = match client.queue_condition(name).await {
-        Err(QueryError::NoSuchQueue { .. }) => true,
-        found => found.map(|_| false)?,
-    };
-    declaration.await?;
-    Ok(Declared { created, queue: client.queue_condition(name).await?.queue, warning: None })
 }
 
 /// The name, placement and options of a queue as JSON.

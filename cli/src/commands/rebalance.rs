@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
+use bellwether_client::Client;
 use bellwether_client::admin::{BalanceReport, BrokerStatus, ClusterStatus, MoveDetail, MoveKind};
-use bellwether_client::{Client, ErrorCode, QueryError};
-use bellwether_management::operations::balance::{has_details, move_json};
+use bellwether_management::operations::balance::move_json;
 use bellwether_management::operations::text::size;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ const BALANCED_FOR: Duration = Duration::from_secs(1);
 
 /// Prints the moves. Read-only: the controller performs them regardless.
 pub async fn show(client: &Client, json: bool) -> Result<(), Failure> {
-    let report = preview(client).await?;
+    let report = client.balance_report(true).await?;
     let status = client.cluster_status().await?;
     let stuck = blocked_moves::lines(&blocked_moves::query(client, None).await?, &status, None);
     if json {
@@ -94,7 +94,7 @@ async fn wait_until_settled(
     let mut reporter = blocked_moves::BlockedReporter::new(None);
     let mut lines = progress::Lines::start();
     loop {
-        let report = preview(client).await?;
+        let report = client.balance_report(true).await?;
         let status = client.cluster_status().await?;
         let left = moves_left(&report, status.queues_under_replicated);
         most = most.max(left);
@@ -110,22 +110,6 @@ async fn wait_until_settled(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// The report with its planned moves. An older broker gives only those, without their details.
-async fn preview(client: &Client) -> Result<BalanceReport, Failure> {
-    match client.balance_report(true).await {
-        Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => {}
-        answer => return Ok(answer?),
-    }
-    let (moves, more) = client.rebalance_plan().await?;
-    let mut report = BalanceReport::default();
-    report.more = more;
-    report.planned = moves
-        .into_iter()
-        .map(|one| MoveDetail::new(one.virtual_host, one.queue, one.what, one.from, one.to))
-        .collect();
-    Ok(report)
 }
 
 /// The number of moves worth waiting for. A running repair also counts as an under-replicated queue,
@@ -154,13 +138,11 @@ fn why_settled(report: &BalanceReport, status: &ClusterStatus) -> &'static str {
 fn summarize_plan(report: &BalanceReport) -> String {
     let moves = &report.planned;
     let count = |what| moves.iter().filter(|one| one.what == what).count() as u64;
-    let mut replicas = counted(count(MoveKind::Copy), "replica", "replicas");
-    if moves.iter().all(has_details) {
-        replicas += &format!(" ({})", size(moves.iter().map(|one| one.bytes).sum()));
-    }
+    let replicas = counted(count(MoveKind::Copy), "replica", "replicas");
+    let bytes = size(moves.iter().map(|one| one.bytes).sum());
     let leaderships = counted(count(MoveKind::Leadership), "leadership", "leaderships");
     let more = if report.more { " and more" } else { "" };
-    format!("{replicas} and {leaderships}{more}")
+    format!("{replicas} ({bytes}) and {leaderships}{more}")
 }
 
 #[cfg(test)]

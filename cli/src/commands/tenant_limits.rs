@@ -2,7 +2,7 @@
 
 use bellwether_client::admin::{ManageError, UserName, limit};
 use bellwether_client::stats::LimitUse;
-use bellwether_client::{Client, ErrorCode, QueryError, VirtualHost};
+use bellwether_client::{Client, VirtualHost};
 use bellwether_definitions::limits;
 use bellwether_management::operations::text::size;
 use clap::{Args, Subcommand};
@@ -130,11 +130,8 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let mut tenants = vec![("vhost", client.virtual_host().as_str(), of_host)];
     tenants.extend(accounts.iter().map(|one| ("user", one.user.as_str(), limits::of_user(one))));
 
-    // A broker of release 0.1.5 does not report the use.
-    let in_use = match client.limit_use(Some(client.virtual_host().clone())).await {
-        Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => Vec::new(),
-        answer => answer.map_err(Failure::not_done)?,
-    };
+    let in_use =
+        client.limit_use(Some(client.virtual_host().clone())).await.map_err(Failure::not_done)?;
 
     let mut rows = table(&["kind", "name", "limit", "value", "used"]);
     let mut values = Vec::new();

@@ -175,7 +175,7 @@ async fn is_missing(client: &Client) -> Result<bool, Failure> {
     match client.find_virtual_host(client.virtual_host()).await {
         Ok(found) => Ok(found.is_none()),
         // The command itself may still be permitted.
-        Err(ManageError::Unsupported { .. } | ManageError::AccessRefused { .. }) => Ok(false),
+        Err(ManageError::AccessRefused { .. }) => Ok(false),
         Err(error) => Err(Failure::not_done(error)),
     }
 }

@@ -25,7 +25,6 @@ use super::log_filter::{self, LogFilter};
 use super::logs::LogFilterHandle;
 use super::settings::Settings;
 use crate::args::{self, Command};
-use crate::values::{ByteSize, value_name};
 use crate::warnings;
 
 /// The only dynamic setting that belongs to the process instead of `BrokerConfig`.
@@ -178,22 +177,17 @@ pub fn judge(
     validate_values(&cluster)
 }
 
-/// Prepares the value of `cluster config set`: returns the text to store, and warnings for the
-/// operator. An invalid key or value is left for the broker to refuse.
-pub fn prepare_cluster_value(key: &str, value: &str) -> (String, Vec<String>) {
+/// The warnings for the operator who gives `value` to `cluster config set`.
+/// An invalid key or value is left for the broker to refuse.
+pub fn cluster_value_warnings(key: &str, value: &str) -> Vec<String> {
     let parser = settings_parser_without_env();
     let Some(arg) = parser.get_arguments().find(|arg| arg.get_long() == Some(key)) else {
-        return (value.to_owned(), Vec::new());
+        return Vec::new();
     };
-    let warnings = match key {
+    match key {
         LOG => log_filter(Some(value)).map(|filter| filter.warnings).unwrap_or_default(),
         _ => warnings::for_value(arg, value).into_iter().collect(),
-    };
-    // A broker of release 0.1.0 ignores all cluster-wide settings if it cannot parse one, and it
-    // cannot parse `1.5GiB` or `1Gi`.
-    let is_new_form = value.contains('.') || value.ends_with(['i', 'I']) || value.trim() != value;
-    let size = value.parse::<ByteSize>().ok().filter(|_| is_new_form && value_name(arg) == "SIZE");
-    (size.map_or_else(|| value.to_owned(), |size| size.to_string()), warnings)
+    }
 }
 
 /// The entries of `cluster` that this version can change at runtime.
@@ -474,15 +468,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_wide_value_is_stored_in_a_form_that_every_release_parses() {
-        for (key, given, stored, warnings) in [
-            ("disk-free-min", "1.5Gi", "1536MiB", 0),
-            ("disk-free-min", "512M", "512M", 0),
-            ("replace-after", "10M", "10M", 1),
-            ("log", "verbose", "verbose", 1),
+    fn a_doubtful_cluster_wide_value_gets_a_warning() {
+        for (key, given, warnings) in [
+            ("disk-free-min", "1.5Gi", 0),
+            ("disk-free-min", "512M", 0),
+            ("replace-after", "10M", 1),
+            ("log", "verbose", 1),
         ] {
-            let prepared = prepare_cluster_value(key, given);
-            assert_eq!((prepared.0.as_str(), prepared.1.len()), (stored, warnings), "{given}");
+            assert_eq!(cluster_value_warnings(key, given).len(), warnings, "{given}");
         }
     }
 

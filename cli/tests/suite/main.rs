@@ -1,6 +1,7 @@
 //! Tests of the `bellwether` binary, run as a process.
 
 mod bad_input;
+mod declare;
 mod explain_login;
 mod local_cluster;
 mod manual;

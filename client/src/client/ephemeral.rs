@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bellwether_protocol::arguments::Arguments;
 use bellwether_protocol::client::{Binding, QueueOptions, Request, Response};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, InvalidName, QueueName, RoutingKey};
 
 use super::{Client, expect_done};
 use crate::consumer::ConsumerBuilder;
+use crate::declare::refuse_arguments;
 use crate::error::{BindError, CallError, DeclareError, DeleteError, PurgeError, unexpected};
 use crate::owned_queue::OwnedQueue;
 
@@ -41,13 +41,13 @@ impl Client {
     /// Declares an [`EphemeralQueue`] with a name that the broker chooses.
     ///
     /// # Errors
-    /// Returns [`DeclareError`]. Every broker in the cluster must support ephemeral queues.
+    /// Returns [`DeclareError`].
     pub async fn ephemeral_queue(&self) -> Result<EphemeralQueue, DeclareError> {
         self.ephemeral_queue_with(None, QueueOptions::default()).await
     }
 
     /// Declares an [`EphemeralQueue`] with `options`, except for their replica counts. Without a
-    /// `name`, the broker chooses one.
+    /// `name`, the broker chooses one. The queue can have neither groups nor deduplication.
     ///
     /// # Errors
     /// Returns [`DeclareError::NotAllowed`] if a queue of that name exists, or any other
@@ -58,8 +58,9 @@ impl Client {
         options: QueueOptions,
     ) -> Result<EphemeralQueue, DeclareError> {
         let name = name.map(QueueName::new).transpose()?;
-        let own = OwnedQueue::declare_ephemeral(&self.cluster, name, options).await;
-        Ok(EphemeralQueue { client: self.clone(), own: own.map_err(explain_old_broker)? })
+        refuse_arguments(&options, "an ephemeral queue")?;
+        let own = OwnedQueue::declare_ephemeral(&self.cluster, name, options).await?;
+        Ok(EphemeralQueue { client: self.clone(), own })
     }
 }
 
@@ -166,17 +167,5 @@ impl EphemeralQueue {
             return Err(CallError::Refused(lost));
         }
         Ok(self.client.cluster.call_with(self.own.target(), repeatable, request).await?.response)
-    }
-}
-
-/// Replaces an older broker's generic malformed-frame error.
-fn explain_old_broker(error: CallError) -> CallError {
-    match error {
-        CallError::Refused(error) if error.code == ErrorCode::MalformedFrame => {
-            let text =
-                "the broker runs a version without ephemeral queues; upgrade all brokers first";
-            CallError::Refused(ErrorBody::not_done(ErrorCode::NotAllowed, text))
-        }
-        other => other,
     }
 }

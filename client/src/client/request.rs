@@ -98,18 +98,6 @@ impl Client {
         consumer.with_rpc(Arc::clone(&self.rpc)).start().await
     }
 
-    /// Deprecated alias of [`Self::reply_queue`].
-    #[deprecated(note = "use `reply_queue`")]
-    pub async fn exclusive_queue(&self) -> Result<Consumer, ConsumeError> {
-        self.reply_queue().await
-    }
-
-    /// Deprecated alias of [`Self::reply_queue`].
-    #[deprecated(note = "use `reply_queue`")]
-    pub async fn exclusive(&self) -> Result<Consumer, ConsumeError> {
-        self.reply_queue().await
-    }
-
     async fn prepare_request(&self) -> Result<(Arc<Producer>, Arc<ReplyQueue>), RequestError> {
         let unavailable = |message: String| RequestError::Unavailable { message };
         // Fail fast: retrying a request that one queue refuses would block requests to other

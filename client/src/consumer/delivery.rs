@@ -153,13 +153,6 @@ impl Delivery {
         self.origin.returns
     }
 
-    /// Deprecated alias of [`Self::requeue_count`].
-    #[deprecated(note = "use `requeue_count`")]
-    #[must_use]
-    pub fn returns(&self) -> u32 {
-        self.requeue_count()
-    }
-
     /// When the queue's leader accepted the message, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn time_ms(&self) -> u64 {
@@ -193,12 +186,6 @@ impl Delivery {
     /// requeue).
     pub fn requeue(self) -> Settled {
         self.settle(Settlement::Return)
-    }
-
-    /// Deprecated alias of [`Self::requeue`].
-    #[deprecated(note = "use `requeue`")]
-    pub fn return_(self) -> Settled {
-        self.requeue()
     }
 
     /// Sets this delivery's ack deadline to `time` from now, overriding the consumer's [ack

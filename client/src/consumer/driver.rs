@@ -167,29 +167,9 @@ impl Driver {
         }
     }
 
-    /// Replaces an older broker's generic malformed-frame error with one that names the unsupported
-    /// features.
-    fn explain_old_broker(&self, trouble: CallError) -> CallError {
-        match trouble {
-            CallError::Refused(error)
-                if error.code == ErrorCode::MalformedFrame
-                    && self.terms != ConsumerTerms::default() =>
-            {
-                let message = format!(
-                    "the leader of queue {} runs a version that does not support pull consumers, \
-                     ack timeouts or moving messages; upgrade all brokers first",
-                    self.queue
-                );
-                CallError::Refused(ErrorBody::not_done(ErrorCode::NotAllowed, message))
-            }
-            other => other,
-        }
-    }
-
     async fn request_attach(&self, at: Target) -> Result<(Arc<Link>, ConsumerAttached), CallError> {
         let attach = Attach { driver: self, handle: None };
-        let found = self.cluster.call_with(at, true, attach).await;
-        let found = found.map_err(|trouble| self.explain_old_broker(trouble))?;
+        let found = self.cluster.call_with(at, true, attach).await?;
         match found.response {
             Response::ConsumerAttached(attached) => Ok((found.link, attached)),
             other => {

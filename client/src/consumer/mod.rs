@@ -297,12 +297,6 @@ impl Consumer {
         self.settle_all(&Settlement::Return.into(), deliveries)
     }
 
-    /// Deprecated alias of [`Self::requeue_all`].
-    #[deprecated(note = "use `requeue_all`")]
-    pub fn return_all(&self, deliveries: impl IntoIterator<Item = Delivery>) -> Settled {
-        self.requeue_all(deliveries)
-    }
-
     /// Moves deliveries, unchanged, to the queue `to`. Requires [`ConsumerBuilder::moving`].
     ///
     /// Once the move is confirmed, the messages have left this queue, and its leader ensures that

@@ -45,7 +45,7 @@ impl Mover {
     }
 
     /// States the log in which the offsets of the following moves were browsed. A move then fails
-    /// if its offsets may hold other messages by now. Brokers before 0.1.5 do not check this.
+    /// if its offsets may hold other messages by now.
     pub fn set_basis(&mut self, basis: Basis) {
         self.basis = Some(basis);
     }

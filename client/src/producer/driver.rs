@@ -31,20 +31,13 @@ pub(super) struct Driver {
     pub(super) leader: Option<BrokerId>,
     /// The queue that stores every message without routing, if any.
     pub(super) import_queue: Option<QueueName>,
-    /// If set, nothing is sent to a broker that does not support mandatory publishing.
-    pub(super) mandatory: bool,
 }
 
 impl Driver {
     /// Attaches for the first time.
     pub(super) async fn start(&mut self) -> Result<Arc<Link>, CallError> {
         let at = self.find_leader(Target::Anywhere).await;
-        self.attach(at).await.map_err(|unattached| match unattached {
-            AttachError::Unsupported(text) => {
-                CallError::Refused(ErrorBody::not_done(ErrorCode::NotAllowed, text))
-            }
-            AttachError::Call(trouble) => trouble,
-        })
+        self.attach(at).await
     }
 
     /// Keeps the producer attached, starting on `link`, until it is finished.
@@ -179,20 +172,13 @@ impl Driver {
             loop {
                 let trouble = match self.attach(at.clone()).await {
                     Ok(link) => return Some(link),
-                    // During a rolling upgrade, brokers with support may still be starting.
-                    Err(AttachError::Unsupported(why)) => {
-                        self.pipe.set_stall_reason(&why);
-                        tokio::time::sleep(hops.next()).await;
-                        continue;
-                    }
-                    Err(AttachError::Call(trouble)) => trouble,
+                    Err(trouble) => trouble,
                 };
                 match trouble {
                     CallError::DeadlineExceeded { last, .. } | CallError::Unknown(last) => {
                         self.pipe.set_stall_reason(&last);
                     }
-                    // An older broker keeps the name reserved until it has responded to everything
-                    // sent to it.
+                    // The broker may not have processed the detach that frees the name yet.
                     CallError::Refused(error)
                         if !matches!(at, Target::Anywhere)
                             && error.code == ErrorCode::InvalidOption =>
@@ -241,35 +227,17 @@ impl Driver {
         }
     }
 
-    /// Attaches to a broker that supports the producer's options, trying each known broker once.
-    async fn attach(&self, mut at: Target) -> Result<Arc<Link>, AttachError> {
-        let mut asked: Vec<BrokerId> = Vec::new();
-        loop {
-            let attach = Attach { driver: self, handle: None };
-            let found = self.cluster.call_with(at, true, attach).await?;
-            match found.response {
-                Response::ProducerAttached { routes: false } if self.mandatory => self.detach(),
-                Response::ProducerAttached { .. } => {
-                    self.pipe.approve();
-                    return Ok(found.link);
-                }
-                other => {
-                    self.detach();
-                    let text = format!("unexpected response to an attach request: {other:?}");
-                    return Err(CallError::Unknown(text).into());
-                }
+    async fn attach(&self, at: Target) -> Result<Arc<Link>, CallError> {
+        let attach = Attach { driver: self, handle: None };
+        let found = self.cluster.call_with(at, true, attach).await?;
+        match found.response {
+            Response::ProducerAttached { .. } => Ok(found.link),
+            other => {
+                self.detach();
+                Err(CallError::Unknown(format!(
+                    "unexpected response to an attach request: {other:?}"
+                )))
             }
-            asked.push(found.link.broker());
-            let Some(other) = self.cluster.other_than(&asked) else {
-                return Err(AttachError::Unsupported(format!(
-                    "the broker at {} runs an earlier version that would confirm and drop \
-                     unroutable messages, and no other broker can accept mandatory messages now",
-                    found.link.address()
-                )));
-            };
-            // Count it as tried even if it is unreachable.
-            asked.push(other.broker);
-            at = Target::Broker(other);
         }
     }
 
@@ -303,19 +271,6 @@ impl Driver {
             tokio::time::sleep(HANDOVER_POLL_INTERVAL).await;
         }
         at
-    }
-}
-
-/// Why attaching failed.
-enum AttachError {
-    Call(CallError),
-    /// Every reachable broker is too old to support mandatory publishing.
-    Unsupported(String),
-}
-
-impl From<CallError> for AttachError {
-    fn from(trouble: CallError) -> AttachError {
-        AttachError::Call(trouble)
     }
 }
 

@@ -149,7 +149,6 @@ impl ProducerBuilder {
 
     /// Lets headers take a message up to 60 KiB past the broker's size limit. Use it to republish
     /// messages from a queue: a dead letter grows by its history, and AMQP limits only the body.
-    /// Brokers of release 0.1.0 refuse such messages.
     pub fn allow_added_headers(mut self) -> Self {
         self.headers_allowance = HEADERS_ALLOWANCE_BYTES;
         self
@@ -157,7 +156,7 @@ impl ProducerBuilder {
 
     /// Stores every message in `queue` without routing it. Consumers see the exchange and routing
     /// key that the message names, which need not exist. Use it to copy messages from another
-    /// broker. Requires the administrator tag, and brokers newer than release 0.1.0.
+    /// broker. Requires the administrator tag.
     pub fn import_into(mut self, queue: impl Into<String>) -> Self {
         self.import_queue = Some(queue.into());
         self
@@ -197,7 +196,6 @@ impl ProducerBuilder {
             deadline: self.deadline,
             home: import_queue.clone().or(home),
             import_queue,
-            mandatory,
         };
         let link = driver.start().await?;
         let message_bytes_max = link.welcome().message_bytes_max as usize + self.headers_allowance;
@@ -383,13 +381,6 @@ impl Producer {
         self.pipe.withheld()
     }
 
-    /// Deprecated alias of [`Self::blocked_reason`].
-    #[deprecated(note = "use `blocked_reason`")]
-    #[must_use]
-    pub fn withheld(&self) -> Option<Withheld> {
-        self.blocked_reason()
-    }
-
     /// A human-readable reason why messages are still unconfirmed: the last transient error, or why
     /// no broker is reachable. `None` if everything is confirmed.
     ///
@@ -398,13 +389,6 @@ impl Producer {
     #[must_use]
     pub fn stall_reason(&self) -> Option<String> {
         self.pipe.stall_reason()
-    }
-
-    /// Deprecated alias of [`Self::stall_reason`].
-    #[deprecated(note = "use `stall_reason`")]
-    #[must_use]
-    pub fn obstacle(&self) -> Option<String> {
-        self.stall_reason()
     }
 
     /// The largest [`Message::size`] that [`Producer::send`] accepts.

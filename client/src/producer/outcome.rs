@@ -50,9 +50,3 @@ pub(super) fn failure(fate: &PublishOutcome, may_be_stored: bool) -> Option<Publ
         }
     })
 }
-
-/// The error for a scheduled message, if the broker would ignore its schedule and deliver it early.
-pub(super) fn schedules_unsupported() -> PublishError {
-    let message = "the broker does not support scheduled messages; upgrade all brokers first";
-    PublishError::Refused { code: ErrorCode::NotAllowed, message: message.to_owned() }
-}

@@ -41,8 +41,8 @@ pub struct Confirmation {
     /// See [`Receipt::queues`].
     pub queues: Option<u32>,
     /// A deduplicating queue or exchange has dropped the message, because it has its key. This can
-    /// be missed if a broker fails at that moment. Brokers before 0.1.6 do not report it, and nor
-    /// does a queue behind a delayed or deduplicating exchange.
+    /// be missed if a broker fails at that moment. A queue behind a delayed or deduplicating
+    /// exchange does not report it.
     pub is_duplicate: bool,
 }
 
@@ -73,7 +73,7 @@ impl Receipt {
 
     /// Waits for the confirm and returns the number of queues that stored the message. 0 means that
     /// it matched no binding and was dropped. `None` means that the count is unavailable, because
-    /// the broker is an older version or the message was confirmed long before this call.
+    /// the message was confirmed long before this call.
     ///
     /// ```no_run
     /// # async fn example(producer: bellwether_client::Producer) -> Result<(), bellwether_client::PublishError> {

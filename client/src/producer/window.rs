@@ -35,7 +35,6 @@ use super::reserve::Reserve;
 use super::route_history::{AddressId, RouteHistory};
 use super::sender::Sender;
 use super::slot::Slot;
-use crate::error::PublishError;
 use crate::monitor::Monitor;
 use capacity::Destinations;
 pub(crate) use chunk::{Chunk, Credit};
@@ -84,8 +83,7 @@ pub(crate) struct Window {
     /// queue must store those. Applies to `open` and to the next message.
     is_retrying: bool,
     routes: RouteHistory,
-    /// Whether the broker accepts frames whose messages have different routing keys.
-    mixes_keys: bool,
+
     destinations: Destinations,
     /// Kept only while the window is stalled.
     reserve: Option<Reserve>,
@@ -106,15 +104,9 @@ impl Window {
             duplicates: HashSet::new(),
             is_retrying: false,
             routes: RouteHistory::default(),
-            mixes_keys: false,
             destinations: Destinations::None,
             reserve: None,
         }
-    }
-
-    /// Sets whether messages with different routing keys may share a frame.
-    pub(crate) fn mix_keys(&mut self, allowed: bool) {
-        self.mixes_keys = allowed;
     }
 
     /// Sets whether the next messages are retries. A frame says that of all its messages.
@@ -169,8 +161,7 @@ impl Window {
         let Some(open) = &self.open else { return self.routes.id_of(address) };
         let is_same_address = open.address == *address;
         let id = if is_same_address { open.address_id } else { self.routes.id_of(address) };
-        let may_share_frame =
-            is_same_address || (self.mixes_keys && open.may_share_route(id, &self.routes));
+        let may_share_frame = is_same_address || open.may_share_route(id, &self.routes);
         let fits = may_share_frame
             && open.has_room(address, bytes)
             && open.shares_deadline(call.began)
@@ -201,7 +192,7 @@ impl Window {
                 self.unsent += 1;
                 continue;
             };
-            let chunk = batch.take_chunk(run, credit, &self.routes, self.mixes_keys)?;
+            let chunk = batch.take_chunk(run, credit, &self.routes)?;
             if batch.sent == batch.block.count() {
                 self.unsent += 1;
             }
@@ -392,18 +383,6 @@ impl Window {
         // The message may be in the open batch.
         self.seal();
         self.resolve(SeqRange { first: seq, last: seq }, &PublishOutcome::Cancelled, wake);
-    }
-
-    /// Fails the unresolved messages that have a schedule.
-    pub(crate) fn refuse_scheduled(&mut self, error: &PublishError, wake: &mut Vec<Waker>) {
-        self.seal();
-        let batches = self.batches.iter().filter(|batch| batch.block.has_schedules());
-        let all = batches.flat_map(|batch| (batch.first..).zip(batch.block.schedules()));
-        let scheduled: Vec<_> = all.filter_map(|(seq, when)| when.map(|_| Seq(seq))).collect();
-        for seq in scheduled {
-            let outcome = PublishOutcome::Refused(error.clone());
-            self.resolve(SeqRange { first: seq, last: seq }, &outcome, wake);
-        }
     }
 
     /// Applies an outcome to all unresolved messages.

@@ -551,7 +551,6 @@ fn send_all(window: &mut Window) -> Vec<(String, Option<u64>)> {
 #[test]
 fn keys_share_a_frame_only_if_they_expect_the_same_route() {
     let mut window = window(100);
-    window.mix_keys(true);
     ["a", "b", "c"].into_iter().for_each(|key| push_event(&mut window, key));
     assert_eq!(send_all(&mut window), [("abc".to_owned(), None)]);
     window.routed(range(1, 2), 1, 7);
@@ -562,21 +561,8 @@ fn keys_share_a_frame_only_if_they_expect_the_same_route() {
 }
 
 #[test]
-fn a_keyed_batch_is_resent_key_by_key_to_an_older_broker() {
-    let mut window = window(100);
-    window.mix_keys(true);
-    ["a", "b", "b", "c"].into_iter().for_each(|key| push_event(&mut window, key));
-    assert_eq!(send_all(&mut window).len(), 1);
-    window.resolve(range(1, 1), &PublishOutcome::Confirmed, &mut Vec::new());
-    window.detached();
-    window.mix_keys(false);
-    assert_eq!(send_all(&mut window), [("bb".to_owned(), None), ("c".to_owned(), None)]);
-}
-
-#[test]
 fn keys_share_frames_whatever_their_routes_once_there_are_too_many() {
     let mut window = window(10_000);
-    window.mix_keys(true);
     (0..2_000).for_each(|number| push_event(&mut window, &number.to_string()));
     send_all(&mut window);
     window.routed(range(1, 2_000), 1, 7);

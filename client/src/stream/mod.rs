@@ -8,8 +8,8 @@ mod state;
 use std::time::Duration;
 
 use bellwether_protocol::client::{
-    AmqpDeclaration, BacklogRequest, BacklogResponse, QueueLimits, QueueOptions, Request, Response,
-    StreamReport,
+    AmqpDeclaration, BacklogRequest, BacklogResponse, Deduplication, QueueLimits, QueueOptions,
+    Request, Response, StreamReport,
 };
 use bellwether_protocol::ids::{Offset, POSITION_MAX};
 use bellwether_protocol::names::{CursorName, QueueName};
@@ -21,15 +21,17 @@ pub use partitioned::{PartitionMessage, PartitionedProducer, PartitionedReader};
 pub use reader::{ReadError, Reader, ReaderBuilder, StreamMessage};
 
 use crate::client::Client;
+use crate::declare::deduplication_arguments;
 use crate::error::{CallError, ConsumeError, DeclareError, QueryError, unexpected};
 
 /// The options of a stream. By default it keeps every message.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct StreamOptions {
     max_age: Option<Duration>,
     max_bytes: Option<u64>,
     replicas: Option<u8>,
+    deduplication: Option<Deduplication>,
 }
 
 impl StreamOptions {
@@ -48,8 +50,15 @@ impl StreamOptions {
         StreamOptions { replicas: Some(replicas), ..self }
     }
 
-    fn to_declaration(self, mut arguments: serde_json::Value) -> (QueueOptions, AmqpDeclaration) {
-        let StreamOptions { max_age, max_bytes, replicas } = self;
+    /// Gives a duplicate no offset. This needs a [`Deduplication::cache_ttl`]. Each partition of a
+    /// partitioned stream drops its own duplicates.
+    pub fn deduplication(self, deduplication: Deduplication) -> Self {
+        StreamOptions { deduplication: Some(deduplication), ..self }
+    }
+
+    fn into_declaration(self) -> (QueueOptions, AmqpDeclaration) {
+        let StreamOptions { max_age, max_bytes, replicas, deduplication } = self;
+        let mut arguments = deduplication_arguments(deduplication.as_ref());
         arguments[QUEUE_TYPE_ARGUMENT] = STREAM_TYPE.into();
         if let Some(age) = max_age {
             let seconds = age.as_secs().saturating_add((age.subsec_nanos() > 0).into());
@@ -84,16 +93,7 @@ impl Client {
         stream: impl AsRef<str>,
         options: StreamOptions,
     ) -> Result<(), DeclareError> {
-        self.declare_stream_with(stream.as_ref(), serde_json::json!({}), options).await
-    }
-
-    pub(crate) async fn declare_stream_with(
-        &self,
-        stream: &str,
-        arguments: serde_json::Value,
-        options: StreamOptions,
-    ) -> Result<(), DeclareError> {
-        let (options, declaration) = options.to_declaration(arguments);
+        let (options, declaration) = options.into_declaration();
         self.declare_amqp_queue(stream, options, declaration).await
     }
 

@@ -38,20 +38,10 @@ impl Client {
         partitions: u16,
         options: StreamOptions,
     ) -> Result<(), DeclareError> {
-        self.declare_partitions(name.as_ref(), partitions, serde_json::json!({}), options).await
-    }
-
-    pub(crate) async fn declare_partitions(
-        &self,
-        name: &str,
-        partitions: u16,
-        arguments: serde_json::Value,
-        options: StreamOptions,
-    ) -> Result<(), DeclareError> {
         let name = ExchangeName::new(name)?;
         let partitions = (0..partitions).map(|index| Partition::numbered(&name, index));
         let partitions = partitions.collect::<Result<_, _>>()?;
-        let (options, declaration) = options.to_declaration(arguments);
+        let (options, declaration) = options.into_declaration();
         let options = Box::new(options);
         let request = PartitionsRequest::Declare { name, partitions, options, declaration };
         Ok(expect_done(&self.call(Request::Partitions(Box::new(request))).await?)?)
@@ -290,12 +280,9 @@ async fn list(
     cluster: &Arc<Cluster>,
     request: PartitionsRequest,
 ) -> Result<Vec<PartitionedStream>, CallError> {
-    let answer = cluster.call(Request::Partitions(Box::new(request)), Target::Anywhere).await;
-    match answer.map(|answer| answer.response) {
-        Ok(Response::PartitionedStreams(streams)) => Ok(streams),
-        Ok(other) => Err(unexpected(&other)),
-        // None can be declared while an older broker is in the cluster.
-        Err(CallError::Refused(error)) if error.code == ErrorCode::MalformedFrame => Ok(Vec::new()),
-        Err(error) => Err(error),
+    let answer = cluster.call(Request::Partitions(Box::new(request)), Target::Anywhere).await?;
+    match answer.response {
+        Response::PartitionedStreams(streams) => Ok(streams),
+        other => Err(unexpected(&other)),
     }
 }

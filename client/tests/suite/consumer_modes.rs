@@ -328,15 +328,3 @@ async fn a_move_is_unknown_if_any_of_its_frames_is_unknown() {
     let error = soon("the answer", moved).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
 }
-
-/// During a rolling upgrade, the leader may be a broker that does not know the request.
-#[tokio::test]
-async fn an_older_broker_is_reported_as_needing_an_upgrade() {
-    let [broker] = brokers().await;
-    let (client, mut session) = connected(&broker).await;
-    let starting = tokio::spawn(async move { client.consumer("orders").puller().await });
-    let (id, _) = session.request().await;
-    session.refuse(id, ErrorCode::MalformedFrame, "unknown request 80").await;
-    let error = soon("the refusal", starting).await.unwrap().unwrap_err();
-    assert!(error.to_string().contains("upgrade all brokers first"), "{error}");
-}

@@ -1,9 +1,8 @@
 //! Ephemeral queues, tested against a fake broker.
 
 use bellwether_client::admin::QueueId;
-use bellwether_client::{BindError, Client, ConsumeError, DeclareError, EphemeralQueue};
+use bellwether_client::{BindError, Client, ConsumeError, EphemeralQueue};
 use bellwether_protocol::client::{Request, Response};
-use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::QueueName;
 
@@ -50,18 +49,4 @@ async fn a_lost_connection_ends_the_consumer_and_fails_later_binds() {
     let ended = soon("the end of the stream", consumer.next()).await;
     assert!(matches!(ended, Some(Err(ConsumeError::NoSuchQueue { .. }))), "{ended:?}");
     assert!(matches!(queue.bind("events", "").await, Err(BindError::NoSuchQueue { .. })));
-}
-
-#[tokio::test]
-async fn an_older_broker_is_reported_as_needing_an_upgrade() {
-    let [broker] = brokers().await;
-    let (client, mut session) = connected(&broker).await;
-    let refusing = async {
-        let (id, _) = session.request().await;
-        session.refuse(id, ErrorCode::MalformedFrame, "unknown request 88").await;
-    };
-    let (declared, ()) = tokio::join!(client.ephemeral_queue(), refusing);
-    assert!(
-        matches!(declared, Err(DeclareError::NotAllowed { message }) if message.contains("upgrade"))
-    );
 }

@@ -293,57 +293,6 @@ async fn after_not_leader_a_producer_resends_unconfirmed_messages_to_another_bro
     soon("a confirm", refused).await.unwrap();
 }
 
-/// Acts as an older broker, which accepts producers but does not support mandatory publishes, until
-/// the client disconnects. Returns the numbers of attaches and detaches.
-async fn serve_as_older_broker(mut session: Session) -> (u32, u32) {
-    let (mut attached, mut detached) = (0, 0);
-    while let Some(frame) = session.next_or_end().await {
-        match frame {
-            ClientFrame::Request { id, request: Request::AttachProducer { producer, .. } } => {
-                attached += 1;
-                session.respond(id, Response::ProducerAttached { routes: false }).await;
-                session.credit(producer, u64::MAX, u64::MAX).await;
-            }
-            ClientFrame::Request { id, request: Request::DetachProducer { .. } } => {
-                detached += 1;
-                session.respond(id, Response::Done).await;
-            }
-            ClientFrame::Goodbye => {}
-            other => {
-                panic!("an older broker would drop and confirm a mandatory publish: {other:?}")
-            }
-        }
-    }
-    (attached, detached)
-}
-
-/// During a rolling upgrade, a failover to an older broker must not end the producer.
-#[tokio::test]
-async fn a_mandatory_producer_skips_older_brokers() {
-    let [first, earlier, later] = brokers().await;
-    let connecting = client_builder().connect([first.socket().to_string()]);
-    let (client, mut session) = tokio::join!(connecting, first.accept());
-    let client = client.unwrap();
-    let starting = client.producer().exchange("events").mandatory().start();
-    let (producer, (_, name, _)) = tokio::join!(starting, session.attach_producer());
-    let producer = producer.unwrap();
-    let receipt = producer.send("1").await.unwrap();
-    session.publishes(1).await;
-
-    drop((session, first));
-    let earlier = tokio::spawn(serve_as_older_broker(earlier.accept().await));
-    let mut session = later.accept().await;
-    let (handle, again, next) = session.attach_producer().await;
-    assert_eq!((again, next.0), (name, 1));
-    let publishes = session.publishes(1).await;
-    assert!(publishes[0].mandatory && publishes[0].resent);
-    session.confirm(handle, 1, 1).await;
-    soon("a confirm", receipt).await.unwrap();
-    drop((producer, client, session));
-    let (attached, detached) = soon("the end", earlier).await.unwrap();
-    assert!(attached > 0 && attached == detached, "{attached} attaches, {detached} detaches");
-}
-
 /// Otherwise the producer would stay at a follower, which costs an extra hop.
 #[tokio::test]
 async fn producer_that_its_leader_sends_away_waits_for_the_successor() {
@@ -376,7 +325,7 @@ async fn after_not_leader_from_the_only_broker_a_producer_reattaches_to_it() {
     fixture.session.publishes(1).await;
     let error = ErrorBody::not_done(ErrorCode::NotLeader, "cut off");
     fixture.session.fail_publish(fixture.handle, 1, 1, error).await;
-    // An older broker may still hold state for the producer and refuse the first attach.
+    // The broker may still hold state for the producer and refuse the first attach.
     loop {
         match fixture.session.request().await {
             (id, Request::AttachProducer { .. }) => {

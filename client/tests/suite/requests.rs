@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use bellwether_client::{
-    Binding, Client, ConnectError, DeclareError, DeleteError, Destination, ErrorCode, ExchangeKind,
-    ExchangeName, Outcome, QueueName, QueueOptions, RoutingKey,
+    Client, ConnectError, DeclareError, DeleteError, ErrorCode, Outcome, QueueOptions,
 };
-use bellwether_protocol::client::{BrokerFrame, ClientFrame, QueueBinding, Request, Response};
+use bellwether_protocol::client::{BrokerFrame, ClientFrame, Request, Response};
 use bellwether_protocol::error::ErrorBody;
 
 use crate::support::{FakeBroker, Session, brokers, client_builder, soon, summary};
@@ -79,56 +78,6 @@ async fn a_delete_follows_redirects_to_the_leader() {
     let (id, _) = at_leader.request().await;
     at_leader.respond(id, Response::Done).await;
     soon("the delete", deleting).await.unwrap().unwrap();
-}
-
-/// `exchange list` and `backup` must work at older brokers during a rolling upgrade.
-#[tokio::test]
-async fn listing_exchanges_and_bindings_falls_back_to_the_requests_of_an_older_broker() {
-    let [broker] = brokers().await;
-    let (client, mut session) = connected(&broker, LONG).await;
-    let events = ExchangeName::new("events").unwrap();
-    let bound = QueueBinding {
-        exchange: events.clone(),
-        queue: QueueName::new("orders").unwrap(),
-        routing_key: RoutingKey::new("new").unwrap(),
-    };
-    let exchanges = vec![
-        (ExchangeName::default(), ExchangeKind::Direct),
-        (events.clone(), ExchangeKind::Fanout),
-    ];
-    let answering = tokio::spawn({
-        let bound = bound.clone();
-        async move {
-            while let Some(ClientFrame::Request { id, request }) = session.next_or_end().await {
-                match request {
-                    Request::ListExchanges => {
-                        session.respond(id, Response::Exchanges(exchanges.clone())).await;
-                    }
-                    Request::ListBindings { queue } => {
-                        assert!(queue.is_none_or(|queue| queue == bound.queue));
-                        session.respond(id, Response::Bindings(vec![bound.clone()])).await;
-                    }
-                    _ => session.refuse(id, ErrorCode::MalformedFrame, "unknown request").await,
-                }
-            }
-        }
-    });
-    let found = soon("exchanges", client.exchanges()).await.unwrap();
-    let found: Vec<_> =
-        found.iter().map(|one| (one.name.as_str(), one.options.kind, one.bindings)).collect();
-    assert_eq!(found, [("", ExchangeKind::Direct, 0), ("events", ExchangeKind::Fanout, 1)]);
-    let binding = Binding::of_queue(bound.exchange, bound.queue, bound.routing_key);
-    for queue in [None, Some("orders")] {
-        assert_eq!(client.bindings(queue).await.unwrap(), std::slice::from_ref(&binding));
-    }
-    let details = client.exchange_details(Some(&events)).await.unwrap();
-    assert_eq!(details.iter().map(|one| &one.summary.name).collect::<Vec<_>>(), [&events]);
-    assert_eq!(client.bindings_between(Some(events.clone()), None).await.unwrap(), [binding]);
-    assert_eq!(client.bindings_between(Some("other".parse().unwrap()), None).await.unwrap(), []);
-    let to_exchange = Some(Destination::Exchange(events));
-    assert_eq!(client.bindings_to(to_exchange).await.unwrap(), []);
-    drop(client);
-    soon("the end", answering).await.unwrap();
 }
 
 #[tokio::test]

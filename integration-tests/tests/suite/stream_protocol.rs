@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use bellwether_client::Deduplication;
+use bellwether_client::{Deduplication, StreamOptions};
 use bellwether_integration_tests::amqp10;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::stream::{
@@ -68,7 +68,7 @@ async fn copy_by_message_id_is_stored_only_from_a_connection_that_has_read_it() 
     let mut cluster = Cluster::start_with(Setup::shared(1).with_stream_protocol()).await?;
     let resends = Deduplication::by_message_id().cache_ttl(Duration::from_secs(3_600));
     let driver = cluster.driver().await?;
-    driver.client().declare_deduplicated_stream(STREAM, &resends, Default::default()).await?;
+    driver.client().declare_stream(STREAM, StreamOptions::default().deduplication(resends)).await?;
     cluster.whole(&[STREAM]).await?;
     let mut job = amqp10::message("job");
     job.metadata.properties.message_id = Some(bellwether_amqp10::Value::string("1"));

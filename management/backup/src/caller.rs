@@ -57,14 +57,6 @@ pub struct RestoreOptions<'a> {
     pub console: &'a dyn Console,
 }
 
-impl dyn Console + '_ {
-    pub(crate) fn warn_unchecked(&self) {
-        self.warning(
-            "the broker is too old to check a restore in advance, so it may still refuse a part",
-        );
-    }
-}
-
 impl dyn Interrupts + '_ {
     /// Awaits `work`, unless an interrupt arrives first.
     pub(crate) async fn interruptible<T>(

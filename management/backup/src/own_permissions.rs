@@ -2,7 +2,7 @@
 //! a new cluster has none, and the backup's users are restored last.
 
 use bellwether_client::Client;
-use bellwether_client::admin::{Grant, ManageError, Permissions, Put, UserName};
+use bellwether_client::admin::{Grant, Permissions, Put, UserName};
 use bellwether_coordinator::users::UserRecord;
 
 use crate::{Console, Failure};
@@ -15,11 +15,7 @@ pub struct Lacking {
 
 /// `None` if the client has every permission already, or could not grant itself any.
 pub async fn lacking(client: &Client) -> Result<Option<Lacking>, Failure> {
-    let account = match client.whoami().await {
-        Err(ManageError::Unsupported { .. }) => None,
-        account => account?,
-    };
-    let Some(account) = account else { return Ok(None) };
+    let Some(account) = client.whoami().await? else { return Ok(None) };
     let (user, record): (_, UserRecord) = (account.user.clone(), account.into());
     let before = record.grants.get(client.virtual_host()).cloned();
     let is_full = |grant: &Grant| *grant.rabbitmq.as_ref().unwrap_or(&grant.permissions) == all();

@@ -88,7 +88,7 @@ async fn restart(caller: &Caller, path: &Segments, component: Component, name: &
 async fn links(caller: &Caller, path: &Segments) -> Result<Vec<LinkStats>, ApiError> {
     let host = scope::optional_host(caller, path).await?;
     match scope::listing_client(caller).await? {
-        Some(client) => Ok(crate::operations::links::list(&client, host.as_ref()).await?),
+        Some(client) => Ok(client.links(host.as_ref()).await?),
         None => Ok(Vec::new()),
     }
 }

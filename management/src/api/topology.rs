@@ -1,11 +1,10 @@
-//! Pages of exchanges and bindings. A broker lists one virtual host at a time, and an older one
-//! neither filters nor pages.
+//! Pages of exchanges and bindings. A broker lists one virtual host at a time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bellwether_client::admin::{ExchangeDetails, ExchangeSummary, TopologyQuery};
 use bellwether_client::stats::Page;
-use bellwether_client::{Binding, Client, ExchangeKind, ExchangeName, RoutingKey, VirtualHost};
+use bellwether_client::{Binding, Client, ExchangeKind, ExchangeName, VirtualHost};
 use bellwether_definitions::Exchange;
 use regex::Regex;
 
@@ -58,7 +57,7 @@ pub(super) async fn gather_exchanges(
     for host in hosts {
         let page = match with_stored.contains(&host) {
             true => exchanges(caller.passing_client(&host).await?, query.clone()).await?,
-            false => page_of(built_in.clone(), &query, &filter, matches_name),
+            false => page_of(built_in.clone(), &query, &filter),
         };
         append(&mut all, &host, page, &mut query, span);
     }
@@ -87,22 +86,7 @@ pub(super) async fn bindings(
     client: Client,
     query: TopologyQuery,
 ) -> Result<Page<Binding>, ApiError> {
-    if let Some(page) = client.binding_page(&query).await? {
-        return Ok(page);
-    }
-    let mut all = Vec::new();
-    if query.implicit && query.exchange.as_ref().is_none_or(ExchangeName::is_default) {
-        for queue in client.queues().await? {
-            let key = RoutingKey::new(&queue.name)?;
-            all.push(Binding::of_queue(ExchangeName::default(), queue.name, key));
-        }
-        all.retain(|one| query.destination.as_ref().is_none_or(|end| one.destination == *end));
-    }
-    all.extend(client.bindings_between(query.exchange.clone(), query.destination.clone()).await?);
-    Ok(page_of(all, &query, &compile(&query.name)?, |one, filter| {
-        let names = [one.exchange.as_str(), one.destination.name(), one.routing_key.as_str()];
-        names.into_iter().any(|name| filter.is_match(name))
-    }))
+    Ok(client.binding_page(&query).await?.unwrap_or_default())
 }
 
 /// A page of exchanges, which include the standard ones that are not stored yet.
@@ -111,15 +95,7 @@ async fn exchanges(
     mut query: TopologyQuery,
 ) -> Result<Page<ExchangeDetails>, ApiError> {
     query.implicit = true;
-    if let Some(page) = client.exchange_page(&query).await? {
-        return Ok(page);
-    }
-    let only = query.exchange.as_ref();
-    let stored = client.exchange_details(only).await?;
-    let standard = Exchange::all_standard().filter(|one| only.is_none_or(|name| one.name == *name));
-    let all = standard.map(unstored).chain(stored);
-    let by_name: BTreeMap<_, _> = all.map(|one| (one.summary.name.clone(), one)).collect();
-    Ok(page_of(by_name.into_values().collect(), &query, &compile(&query.name)?, matches_name))
+    Ok(client.exchange_page(&query).await?.unwrap_or_default())
 }
 
 /// One exchange, which may be a standard one that is not stored yet.
@@ -139,25 +115,20 @@ fn built_in_exchanges() -> Vec<ExchangeDetails> {
     all
 }
 
-fn matches_name(exchange: &ExchangeDetails, filter: &Regex) -> bool {
-    filter.is_match(exchange.summary.name.as_str())
-}
-
 fn unstored(Exchange { name, options, .. }: Exchange) -> ExchangeDetails {
     let summary =
         ExchangeSummary { name, options, bindings: 0, policy: None, given_alternate: None };
     ExchangeDetails::new(summary, None)
 }
 
-fn page_of<Row>(
-    mut rows: Vec<Row>,
+fn page_of(
+    mut rows: Vec<ExchangeDetails>,
     query: &TopologyQuery,
     filter: &Regex,
-    matches: fn(&Row, &Regex) -> bool,
-) -> Page<Row> {
+) -> Page<ExchangeDetails> {
     let mut page = Page::default();
     page.total = rows.len() as u64;
-    rows.retain(|row| matches(row, filter));
+    rows.retain(|row| filter.is_match(row.summary.name.as_str()));
     page.filtered = rows.len() as u64;
     let limit = query.limit.unwrap_or(u32::MAX) as usize;
     page.items = rows.into_iter().skip(query.offset as usize).take(limit).collect();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bellwether_client::admin::{BalanceReport, BrokerUsage, MoveDetail, MoveKind};
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError};
+use bellwether_client::{BrokerId, Client};
 use serde_json::{Value, json};
 
 use super::text::size;
@@ -11,12 +11,9 @@ use super::text::size;
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The report without planned moves, or why it is unknown. The wait is short, because a status must
-/// appear even if the controller hangs. An older broker's report is empty.
+/// appear even if the controller hangs.
 pub async fn query(client: &Client) -> Result<BalanceReport, String> {
     match tokio::time::timeout(QUERY_TIMEOUT, client.balance_report(false)).await {
-        Ok(Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. })) => {
-            Ok(BalanceReport::default())
-        }
         Ok(answer) => answer.map_err(|error| error.to_string()),
         Err(_) => Err(no_answer()),
     }
@@ -55,15 +52,10 @@ pub fn move_json(one: &MoveDetail) -> Value {
         "what": what,
         "from": one.from.map(|broker| broker.0),
         "to": one.to.0,
-        "reason": has_details(one).then_some(&one.reason),
-        "bytes": has_details(one).then_some(one.bytes),
-        "transferred_bytes": has_details(one).then_some(one.transferred_bytes),
+        "reason": one.reason,
+        "bytes": one.bytes,
+        "transferred_bytes": one.transferred_bytes,
     })
-}
-
-/// Whether the size and the reason are known. An older broker's plan has neither.
-pub fn has_details(one: &MoveDetail) -> bool {
-    !one.reason.is_empty()
 }
 
 /// Formats a part of a size as "25% of 4.0GiB". The two are measured at different times, so the part

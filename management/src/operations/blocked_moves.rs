@@ -1,23 +1,19 @@
 //! Describes the replicas and leaderships that no broker can take, with possible fixes.
 
 use bellwether_client::admin::{ClusterStatus, Drain, MoveKind, Stuck, StuckQueues};
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueName, VirtualHost};
+use bellwether_client::{BrokerId, Client, QueryError, QueueName, VirtualHost};
 
 use super::text::{brokers, counted, qualified_name, some_of};
 
 /// Maximum number of queues named per problem. The rest are only counted.
 const NAMED_MAX: usize = 5;
 
-/// Queries the moves that are blocked now, or that would be under the drain in `suppose`. Returns
-/// none if the broker is too old to support the query.
+/// Queries the moves that are blocked now, or that would be under the drain in `suppose`.
 pub async fn query(
     client: &Client,
     suppose: Option<(BrokerId, Drain)>,
 ) -> Result<Stuck, QueryError> {
-    match client.stuck(suppose, NAMED_MAX as u32).await {
-        Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => Ok(Stuck::default()),
-        answer => answer,
-    }
+    client.stuck(suppose, NAMED_MAX as u32).await
 }
 
 /// One line for each kind of blocked move. `supposed` is the broker whose drain is only being

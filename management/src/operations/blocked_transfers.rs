@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellwether_client::admin::ClusterStatus;
 use bellwether_client::stats::BlockedTransfer;
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError};
+use bellwether_client::{BrokerId, Client};
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -28,7 +28,6 @@ pub struct BlockedTransfers {
 }
 
 impl BlockedTransfers {
-    /// A broker older than 0.1.3 reports nothing.
     pub async fn query(client: &Client, status: &ClusterStatus) -> BlockedTransfers {
         let asked = status
             .brokers
@@ -39,7 +38,6 @@ impl BlockedTransfers {
         for (answer, broker) in join_all(asked).await.into_iter().zip(&status.brokers) {
             match answer {
                 Ok(blocked) => all.blocked.extend(blocked),
-                Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => {}
                 Err(error) => all.failures.push((broker.address.broker, error.to_string())),
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellwether_client::admin::AffectedQueues;
 use bellwether_client::stats::{BrokerCondition, BrokerConditions};
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError};
+use bellwether_client::{BrokerId, Client, QueryError};
 use serde_json::{Value, json};
 
 use super::text::{brokers, size, vhost_flag};
@@ -32,18 +32,13 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    /// Asks any broker about `queue` or all queues. A broker older than 0.1.3 reports nothing.
+    /// Asks any broker about `queue` or all queues.
     pub async fn query(
         client: &Client,
         queue: Option<&str>,
         limit: u32,
     ) -> Result<Conditions, QueryError> {
-        let registered = match client.broker_conditions(queue, limit).await {
-            Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => {
-                BrokerConditions::default()
-            }
-            answer => answer?,
-        };
+        let registered = client.broker_conditions(queue, limit).await?;
         let any_is_full = registered.brokers.iter().any(|(_, one)| one.disk_full);
         let disk_free = if any_is_full { free_space(client).await } else { BTreeMap::new() };
         Ok(Conditions { registered, disk_free })

@@ -35,7 +35,7 @@ pub enum ReplicaReport {
 pub struct ReplicaHost {
     pub broker: BrokerId,
     pub report: ReplicaReport,
-    /// The replica's own input to the recovery rule. Brokers before 0.1.6 send none.
+    /// The replica's own input to the recovery rule. `None` if the replica was not open when asked.
     pub evidence: Option<ReplicaEvidence>,
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bellwether_client::admin::ClusterStatus;
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueName, VirtualHost};
+use bellwether_client::{BrokerId, Client, QueueName, VirtualHost};
 use futures::future::join_all;
 
 use super::health::{Issue, Severity, Subject};
@@ -25,7 +25,7 @@ pub struct IndexOverruns {
 }
 
 impl IndexOverruns {
-    /// Each broker names up to `limit` queues. A broker older than 0.1.3 reports nothing.
+    /// Each broker names up to `limit` queues.
     pub async fn query(client: &Client, status: &ClusterStatus, limit: u32) -> IndexOverruns {
         let brokers = status.brokers.iter();
         let asked: Vec<_> =
@@ -38,7 +38,6 @@ impl IndexOverruns {
                     all.count += queues.count;
                     all.first.extend(queues.first.into_iter().map(|(host, name)| (host, name, id)));
                 }
-                Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => {}
                 Err(error) => all.failures.push((id, error.to_string())),
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellwether_client::admin::ClusterStatus;
 use bellwether_client::leftovers::BrokerLeftovers;
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueName, VirtualHost};
+use bellwether_client::{BrokerId, Client, QueryError, QueueName, VirtualHost};
 use bellwether_protocol::client::{Leftovers, OfflineFiles};
 use futures::future::join_all;
 
@@ -44,7 +44,7 @@ impl ClusterLeftovers {
         ClusterLeftovers::query(client, status, None, STATUS_TIMEOUT).await
     }
 
-    /// `queue` is a name or an id. A broker older than 0.1.5 reports nothing.
+    /// `queue` is a name or an id.
     pub async fn query(
         client: &Client,
         status: &ClusterStatus,
@@ -63,7 +63,6 @@ impl ClusterLeftovers {
         for (broker, requests, answer) in join_all(asked).await {
             match answer {
                 Ok(leftovers) => all.holders.push(Holder { broker, requests, leftovers }),
-                Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => {}
                 Err(error) => all.failures.push((broker, error)),
             }
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellwether_client::admin::limit;
 use bellwether_client::stats::{ClientQuery, LimitUse, QueueQuery, QueueSort};
-use bellwether_client::{Client, ErrorCode, QueryError, QueueName, VirtualHost};
+use bellwether_client::{Client, QueueName, VirtualHost};
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -90,7 +90,6 @@ pub(super) async fn add_to(explanation: &mut Explanation, client: &Client, queue
 async fn measure(client: &Client, host: Option<VirtualHost>) -> Result<Vec<LimitUse>, String> {
     match timeout(QUERY_TIMEOUT, client.limit_use(host)).await {
         Ok(Ok(limits)) => Ok(limits),
-        Ok(Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. })) => Ok(Vec::new()),
         Ok(Err(error)) => Err(format!("The use of the limits could not be measured: {error}.")),
         Err(_elapsed) => Err("The use of the limits could not be measured in time.".to_owned()),
     }

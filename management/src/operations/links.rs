@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use bellwether_client::Client;
 use bellwether_client::stats::{LinkEnd, LinkState, LinkStats};
-use bellwether_client::{Client, ErrorCode, QueryError, VirtualHost};
 use serde_json::{Value, json};
 
 use super::health::{Issue, Severity, Subject};
@@ -16,20 +16,9 @@ const GRACE_MS: u64 = 5_000;
 /// The links that get an issue of their own.
 const NAMED_MAX: usize = 5;
 
-/// Like [`Client::links`]. A cluster with a broker that is too old for the request has none.
-pub async fn list(
-    client: &Client,
-    host: Option<&VirtualHost>,
-) -> Result<Vec<LinkStats>, QueryError> {
-    match client.links(host).await {
-        Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. }) => Ok(Vec::new()),
-        listed => listed,
-    }
-}
-
 /// The links that need an operator.
 pub async fn issues(client: &Client) -> Vec<Issue> {
-    let mut texts = match tokio::time::timeout(QUERY_TIMEOUT, list(client, None)).await {
+    let mut texts = match tokio::time::timeout(QUERY_TIMEOUT, client.links(None)).await {
         Ok(Ok(links)) => links.iter().filter_map(problem).collect(),
         Ok(Err(error)) => vec![format!("The links could not be listed: {error}.")],
         Err(_elapsed) => vec!["The links could not be listed in time.".to_owned()],

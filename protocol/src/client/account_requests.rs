@@ -46,7 +46,7 @@ pub enum Put {
     Policy(PolicyDetails),
 }
 
-/// A request about accounts, virtual hosts or policy details. Older brokers reject these.
+/// A request about accounts, virtual hosts or policy details.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccountRequest {
     /// Lists a page of accounts by name. An empty page marks the end.

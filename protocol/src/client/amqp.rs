@@ -32,7 +32,7 @@ pub struct AmqpDeclaration {
 
 wire_struct!(AmqpDeclaration { durable, arguments });
 
-/// A request about AMQP declarations and messages. Older brokers reject these.
+/// A request about AMQP declarations and messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AmqpRequest {
     /// Lists a page of declarations: exchanges by name, then queues by name. Ephemeral queues are

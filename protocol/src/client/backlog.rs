@@ -28,7 +28,7 @@ pub const CHANGED_MESSAGES_MAX: u32 = 65_536;
 /// Maximum offsets that one request to remove messages names.
 pub const REMOVED_MESSAGES_MAX: u32 = 10_000;
 
-/// A request about scheduled messages, groups or cursors. Older brokers reject these.
+/// A request about scheduled messages, groups or cursors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BacklogRequest {
     /// Lists scheduled messages by due time.
@@ -87,7 +87,7 @@ pub enum BacklogRequest {
         /// The stream's name.
         queue: QueueName,
     },
-    /// `DescribeStream` with only these cursors. Older brokers describe all of them.
+    /// `DescribeStream` with only these cursors.
     DescribeCursors {
         /// The stream's name.
         queue: QueueName,

@@ -1,5 +1,5 @@
 //! Requests that save a queue with its state and restore it. Only the queue's leader answers them,
-//! and each may be repeated. Older brokers reject them.
+//! and each may be repeated.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Load balancing: the brokers' loads, the controller's moves, and an operator's placement of one
-//! queue. Older brokers reject these requests.
+//! queue.
 
 use super::MoveKind;
 use super::stats::record;

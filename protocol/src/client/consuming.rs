@@ -45,7 +45,7 @@ impl ConsumerTerms {
     }
 }
 
-/// Starts a consumer with options that older versions do not support.
+/// Starts a consumer with its delivery options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachConsumerWith {
     /// Chosen by the client.

@@ -150,7 +150,7 @@ pub struct ReplicaDetail {
     pub last_message_ms: Option<u64>,
     /// On a leader, the health of its followers.
     pub others: Vec<FollowerHealth>,
-    /// The first offset of the log's last epoch. Older brokers always send `None`.
+    /// The first offset of the log's last epoch.
     pub epoch_start: Option<Offset>,
     /// The part of `enqueued` below the requested offset. `None` if no offset was requested, a
     /// separate count was not possible, or the broker is older.
@@ -292,13 +292,6 @@ impl HealthReport {
             certificate_refused: false,
             certificate_ends: None,
         }
-    }
-
-    /// Deprecated alias of [`Self::healthy`].
-    #[deprecated(note = "use `healthy`")]
-    #[must_use]
-    pub fn calm(broker: BrokerId) -> HealthReport {
-        Self::healthy(broker)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::wire::{Items, put_variant, wire_struct};
 pub(super) const DRY_RUN: u8 = 110;
 
 /// An operation to check. Each is judged alone, so the objects that a declaration refers to need
-/// not exist yet, and quotas are left to the caller. Older brokers reject dry runs.
+/// not exist yet, and quotas are left to the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DryRun {
     /// Creates a queue.

@@ -1,6 +1,6 @@
 //! Leftovers: data that a broker keeps only for an operator. These are set-aside messages, which a
 //! queue's leader lacks, and orphaned logs, whose queues the coordinator does not know. Each broker
-//! answers for its own data directory. Older brokers reject the request.
+//! answers for its own data directory.
 
 use bytes::{Bytes, BytesMut};
 
@@ -76,7 +76,7 @@ record! {
         broker: BrokerId,
         /// The id of the messages' queue.
         id: QueueId,
-        /// The number of messages, without those of files that release 0.1.4 wrote.
+        /// The number of messages, without those of files that state none.
         messages: u64,
     }
     with_defaults {
@@ -98,7 +98,7 @@ record! {
     with_defaults {
         /// The queue, unless it no longer exists.
         queue: Option<(VirtualHost, QueueName)>,
-        /// The number of messages. Unknown for a file that release 0.1.4 wrote.
+        /// The number of messages. `None` if the file does not state it.
         messages: Option<u64>,
     }
     added {

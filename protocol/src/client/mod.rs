@@ -9,6 +9,7 @@ mod backup;
 mod balance;
 mod browse;
 mod consuming;
+mod deduplication;
 mod diagnostics;
 mod dry_run;
 mod exchanges;
@@ -57,6 +58,7 @@ pub use consuming::{
     ACK_TIMEOUT_MS, AttachConsumerWith, AttachReader, ConsumerHistory, ConsumerTerms, Extend,
     MOVE_MESSAGES_MAX, Release,
 };
+pub use deduplication::Deduplication;
 pub use diagnostics::{
     AffectedQueues, CommittedNote, ElectionReport, FollowerHealth, HealthReport, LiveBroker,
     QueueCondition, Recover, ReplicaDetail, ReplicaRole, ReplicaStatus, Resigned, StoppedReplica,

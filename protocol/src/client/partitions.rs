@@ -12,7 +12,7 @@ use crate::wire::{Items, Reader, Wire, put_variant};
 /// The kind of the request, and of the response that lists streams.
 pub(super) const PARTITIONS: u8 = 224;
 
-/// A request about partitioned streams. Older brokers reject these.
+/// A request about partitioned streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PartitionsRequest {
     /// Creates a partitioned stream, or the parts that it lacks. Answered with `Done`.

@@ -1,5 +1,5 @@
 //! The requests with which operators' commands gather evidence about a queue's logs, and give up
-//! the set-aside files of a broker that is down. Brokers before 0.1.6 reject them.
+//! the set-aside files of a broker that is down.
 
 use std::hash::Hasher as _;
 

@@ -257,7 +257,7 @@ pub enum Request {
     DeclareExclusive,
     /// Creates an ephemeral queue: a one-replica queue on the receiving broker that belongs to this
     /// connection and is deleted when the connection ends. Also succeeds if the connection already
-    /// owns the queue with the same options. Older brokers reject this request.
+    /// owns the queue with the same options.
     DeclareEphemeral {
         /// The queue's name. `None` lets the broker choose one.
         queue: Option<QueueName>,
@@ -279,11 +279,10 @@ pub enum Request {
     },
     /// Lists the virtual host's policies.
     ListPolicies,
-    /// Starts a consumer that pulls, has an ack timeout or moves messages. Older brokers reject
-    /// this request.
+    /// Starts a consumer that pulls, has an ack timeout or moves messages.
     AttachConsumerWith(AttachConsumerWith),
     /// Starts a consumer and states its history. It travels as one of the other two attach requests
-    /// with a further field, which older brokers ignore.
+    /// with a further field.
     AttachConsumerWithHistory(AttachConsumerWith, super::ConsumerHistory),
     /// Requests messages for a pull consumer and ends its previous pull. The response is sent once
     /// the messages are assigned.
@@ -307,7 +306,7 @@ pub enum Request {
         consumer: ConsumerHandle,
         /// The offsets, ascending and non-overlapping.
         ranges: Vec<OffsetRange>,
-        /// The log in which the offsets were browsed. Brokers before 0.1.5 ignore it.
+        /// The log in which the offsets were browsed.
         basis: Option<super::Basis>,
     },
     /// Returns the controller's currently planned moves. Any broker can respond.
@@ -379,7 +378,7 @@ pub enum Request {
     Backup(Box<super::BackupRequest>),
     /// Lists, deletes, saves or restores MQTT sessions and retained messages.
     Sessions(Box<super::SessionsRequest>),
-    /// Starts a reader of a stream. Leader only. Older brokers reject this request.
+    /// Starts a reader of a stream. Leader only.
     AttachReader(Box<super::AttachReader>),
     /// Declares, deletes or lists partitioned streams.
     Partitions(Box<super::PartitionsRequest>),

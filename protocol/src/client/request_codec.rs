@@ -26,7 +26,8 @@ use crate::frame::FrameError;
 use crate::ids::OffsetRange;
 use crate::wire::{Items, Reader, Wire, put_struct_variant, put_variant, wire_enum, wire_struct};
 
-wire_struct!(QueueOptions { replicas, min_isr, strict; class, single_active_consumer, limits, dead_letters, lifetime });
+wire_struct!(QueueOptions { replicas, min_isr, strict; class, single_active_consumer, limits, dead_letters, lifetime }
+    not_sent { group_by, deduplication });
 wire_struct!(DeadLetters { exchange, routing_key });
 wire_struct!(QueueLimits { message_ttl_ms; delivery_limit, max_length, max_bytes, overflow, max_priority, retries });
 wire_struct!(RetryDelays { first_ms, factor_percent, jitter_percent, most_ms });

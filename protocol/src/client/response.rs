@@ -1,5 +1,6 @@
 //! Broker responses, and the queue and broker descriptions that they carry.
 
+use super::Deduplication;
 use super::stats::StatsResponse;
 use super::{
     AccountResponse, AffectedQueues, AmqpDeclaration, Binding, Browsed, Destination, Drain,
@@ -7,6 +8,7 @@ use super::{
     QueueCondition, QuotaUsage, RelayCounts, ReplicaStatus, UserSummary,
 };
 use crate::error::BrokerAddress;
+use crate::groups::GroupBy;
 use crate::ids::{BrokerId, ClusterId, Epoch, Offset, OffsetRange, QueueId};
 use crate::names::{ExchangeName, PolicyName, QueueName, RoutingKey, UserName, VirtualHost};
 use crate::scram::Credentials;
@@ -226,6 +228,9 @@ pub enum MoveKind {
 }
 
 /// Queue declaration options.
+///
+/// `group_by` and `deduplication` travel as the arguments of an
+/// [`AmqpDeclaration`](super::AmqpDeclaration), so they are `None` in options that a broker lists.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct QueueOptions {
     /// Requested replica count, 1 to 7. A higher `default-replicas` of the cluster replaces 3.
@@ -244,6 +249,11 @@ pub struct QueueOptions {
     pub dead_letters: DeadLetters,
     /// Automatic deletion options.
     pub lifetime: Lifetime,
+    /// Deliver each group's messages one at a time and in order. Excludes priorities and a single
+    /// active consumer.
+    pub group_by: Option<GroupBy>,
+    /// Confirm and drop duplicates.
+    pub deduplication: Option<Deduplication>,
 }
 
 /// Dead-letter routing for messages that are rejected, expire, exceed the delivery limit or are
@@ -373,6 +383,8 @@ impl Default for QueueOptions {
             limits: QueueLimits::default(),
             dead_letters: DeadLetters::default(),
             lifetime: Lifetime::default(),
+            group_by: None,
+            deduplication: None,
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Operators' requests for MQTT sessions and retained messages. Any broker answers them, for the
-//! connection's virtual host. Older brokers reject them.
+//! connection's virtual host.
 
 use bytes::{Bytes, BytesMut};
 

@@ -46,7 +46,7 @@ pub struct Deduplication {
 }
 
 /// The part of a message that makes its key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum DeduplicateBy {
     /// The header of this name. A number or a boolean is the same key as its text.
     Header(String),

@@ -158,13 +158,6 @@ impl Credentials {
         self.salt.len() == RANDOM_BYTES && self.iterations == ITERATIONS
     }
 
-    /// Deprecated alias of [`Self::has_default_parameters`].
-    #[deprecated(note = "use `has_default_parameters`")]
-    #[must_use]
-    pub fn are_like_all(&self) -> bool {
-        self.has_default_parameters()
-    }
-
     /// Validates the SCRAM parameters.
     ///
     /// # Errors
@@ -179,13 +172,6 @@ impl Credentials {
         password
             .salted(&self.salt, self.iterations)
             .is_ok_and(|salted| hash(&salted.client_key()).ct_eq(&self.stored_key).into())
-    }
-
-    /// Deprecated alias of [`Self::verify_password`].
-    #[deprecated(note = "use `verify_password`")]
-    #[must_use]
-    pub fn fit(&self, password: &Password) -> bool {
-        self.verify_password(password)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::frame::FrameError;
 wire_struct!(BrokerAddress { broker, address });
 
 /// `[code, outcome, message, leader, retryable]`. The flag serves clients that have no table of
-/// codes. It follows from the code, so decoding skips it, as release 0.1.0 does.
+/// codes. It follows from the code, so decoding skips it.
 impl Wire for ErrorBody {
     fn put(&self, out: &mut BytesMut) {
         put_array(out, 5);

@@ -246,9 +246,10 @@ impl Wire for SeqRange {
 }
 
 /// Encodes a struct as an array of its fields in the listed order. Fields after the semicolon were
-/// added after the first release and take their defaults when absent.
+/// optional, and take their defaults when absent. Those after `not_sent` always decode as defaults.
 macro_rules! wire_struct {
-    ($type:ident { $($field:ident),* $(,)? $(; $($later:ident),+ $(,)?)? }) => {
+    ($type:ident { $($field:ident),* $(,)? $(; $($later:ident),+ $(,)?)? }
+        $(not_sent { $($local:ident),+ })?) => {
         impl $crate::wire::Fields for $type {
             const ALWAYS: u32 = [$(stringify!($field)),*].len() as u32;
 
@@ -287,6 +288,7 @@ macro_rules! wire_struct {
                     $($field: items.next(concat!(stringify!($type), ".", stringify!($field)))?,)*
                     $($($later: items
                         .next_or_default(concat!(stringify!($type), ".", stringify!($later)))?,)+)?
+                    $($($local: Default::default(),)+)?
                 })
             }
         }

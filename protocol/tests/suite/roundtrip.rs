@@ -187,6 +187,8 @@ fn client_frame() -> impl Strategy<Value = ClientFrame> {
                     replicas,
                     min_isr,
                     strict,
+                    group_by: None,
+                    deduplication: None,
                     class: QueueClass::Vital,
                     single_active_consumer: strict,
                     limits: QueueLimits {

@@ -6,7 +6,6 @@ mod amqp10;
 mod backlog;
 mod bit_flips;
 mod degraded;
-mod deprecated;
 mod expiry;
 mod failover;
 mod feature_costs;

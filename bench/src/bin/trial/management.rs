@@ -63,7 +63,6 @@ pub async fn run(mut cluster: Cluster, options: &Options) -> Result<bool> {
         "queues": options.queues,
         "page_median_ms": median(pages.iter().map(|page| page.as_millis() as f64)),
         "page_worst_ms": slowest.as_millis() as u64,
-        "page_goal": super::deprecated::goal(300, slowest),
         "ui_percent_of_one_core": polled - idle,
         "throughput_with_ui_median": median(ratios.iter().copied()),
         "throughput_with_ui": ratios,

@@ -111,10 +111,6 @@ pub async fn run(mut cluster: Cluster, options: &Options, dir: Option<&Path>) ->
         "idle_cpu_percent": idle_cpu_percent,
         "led_by_killed": led_by_killed,
         "led_again_ms": led_again.as_millis() as u64,
-        "led_again_goal": match options.led {
-            Share::All => super::deprecated::goal(5_000, led_again),
-            Share::Half => super::deprecated::goal(3_000, led_again),
-        },
         "samples_confirmed_after_ms": begun.elapsed().as_millis() as u64,
         "ok": true,
     });

@@ -100,7 +100,6 @@ pub async fn run(mut cluster: Cluster, options: Options) -> Result<bool> {
         "exchanges": options.exchanges,
         "bindings": bindings,
         "declared_ms": declared.as_millis() as u64,
-        "declared_goal": super::deprecated::goal(30_000, declared),
         "back_ms": back.as_millis() as u64,
         "ok": true,
     });

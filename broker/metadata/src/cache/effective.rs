@@ -152,5 +152,8 @@ pub fn declared_options(definition: &QueueDefinition) -> QueueOptions {
         limits: QueueLimits { delivery_limit, ..definition.limits },
         dead_letters: definition.dead_letters.clone(),
         lifetime: definition.lifetime,
+        // The AMQP declaration states these.
+        group_by: None,
+        deduplication: None,
     }
 }

@@ -45,9 +45,8 @@ impl Server {
         self.is_rabbitmq() && (next(), next()) >= (3, 9)
     }
 
-    /// Release 0.1.1 has an AMQP port and no streams.
-    pub(crate) fn is_bellwether_with_streams(&self) -> bool {
-        self.text("product") == Some("Bellwether") && self.text("version") != Some("0.1.1")
+    pub(crate) fn is_bellwether(&self) -> bool {
+        self.text("product") == Some("Bellwether")
     }
 
     pub fn has_capability(&self, name: &str) -> bool {

@@ -7,6 +7,8 @@ use bellwether_client::admin::{
 };
 use bellwether_client::stats::BrokerCondition;
 use bellwether_client::{BrokerId, QueueClass, QueueName, QueueSummary};
+use bellwether_coordinator::recovery::ReportedLog;
+use bellwether_protocol::client::ReplicaEvidence;
 use uuid::Uuid;
 
 use super::facts::{Disk, Facts, ReplicaHost, ReplicaReport};
@@ -38,6 +40,27 @@ fn replica(broker: u32) -> ReplicaDetail {
         epoch_start: Some(Offset(0)),
         enqueued_below: None,
     }
+}
+
+/// The evidence that a replica with this status sends.
+fn evidence(copy: &ReplicaDetail) -> ReplicaEvidence {
+    let epoch = copy.last_epoch.unwrap_or_default();
+    let last = (epoch, copy.log_end);
+    let mut log = ReportedLog::at(copy.member, last, last);
+    if copy.epoch_start.is_some_and(|start| copy.high_watermark > start.plus(1)) {
+        log.committed = (epoch, copy.high_watermark);
+    }
+    if !copy.counted || copy.high_watermark == copy.log_end {
+        log.committed_messages = copy.enqueued;
+    }
+    if copy.is_unverified() {
+        log.heard_committed = (epoch, copy.heard_committed);
+    }
+    log.is_verified = !copy.is_unverified();
+    log.is_corrupt = copy.is_damaged() || copy.role == ReplicaRole::Fetches;
+    let mut evidence = ReplicaEvidence::new(copy.is_unverified());
+    evidence.log = Some(log);
+    evidence
 }
 
 pub struct Fixture(pub Facts);
@@ -95,6 +118,15 @@ impl Fixture {
         };
         given.replica(1).others = [2, 3].map(healthy).to_vec();
         given
+    }
+
+    /// The facts, with the evidence that matches each replica's status.
+    pub fn facts(&self) -> Facts {
+        let mut facts = self.0.clone();
+        for host in &mut facts.hosts {
+            host.evidence = host.replica().map(evidence);
+        }
+        facts
     }
 
     pub fn replica(&mut self, broker: u32) -> &mut ReplicaDetail {

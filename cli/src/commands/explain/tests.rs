@@ -8,7 +8,7 @@ use super::facts::{Disk, ReplicaReport};
 use super::fixture::{Fixture, incarnation};
 
 fn explained(fixture: &Fixture) -> Explanation {
-    explain(&fixture.0)
+    explain(&fixture.facts())
 }
 
 /// Asserts that one of `lines` contains `text`.

@@ -13,8 +13,6 @@ use crate::outcome::Failure;
 /// The label that holds [`Claims::retired_above`]. It is on the first broker's claim, which no
 /// scaling deletes and no manifest overwrites.
 const RETIRED_ABOVE: &str = "bellwether/retired-above";
-/// The chart of 0.1.4 put this label on the claim of each broker that it began to retire.
-const RETIRING: &str = "bellwether/retiring";
 const FIRST_BROKER: BrokerId = BrokerId(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -115,19 +113,13 @@ impl Release for InstalledRelease {
 /// Picks the claims of the StatefulSet `name` from those of its namespace.
 pub fn claims_of(name: &str, all: Vec<Metadata>) -> Claims {
     let mut claims = Claims::default();
-    let mut retiring = Vec::new();
     for claim in all {
         let Some(broker) = broker_of(name, &claim.name) else { continue };
         if broker == FIRST_BROKER {
             claims.retired_above = claim.labels.get(RETIRED_ABOVE).and_then(|id| id.parse().ok());
         }
-        if claim.labels.contains_key(RETIRING) {
-            retiring.push(broker.0);
-        }
         claims.uids.insert(broker, claim.uid);
     }
-    let before_retiring = retiring.into_iter().min().map(|id| id - 1);
-    claims.retired_above = claims.retired_above.or(before_retiring);
     claims
 }
 

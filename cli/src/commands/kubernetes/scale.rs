@@ -91,7 +91,7 @@ pub(super) async fn run(
 /// The wanted brokers that an earlier run may have retired.
 fn arriving(claims: &Claims, current: u32, wanted: u32) -> Vec<BrokerId> {
     let is_marked = |id: u32| claims.retired_above.is_some_and(|last| id > last);
-    // The chart of 0.1.4 left no mark, and the mark is lost with the claim that carries it.
+    // The mark is lost with the claim that carries it.
     let is_new = |id: u32| {
         id > current && !claims.uids.is_empty() && !claims.uids.contains_key(&BrokerId(id))
     };

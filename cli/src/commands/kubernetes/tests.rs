@@ -176,7 +176,7 @@ fn brokers_are_reinstated_although_their_pods_started_before_the_job() {
 }
 
 #[test]
-fn brokers_that_an_older_chart_retired_are_reinstated() {
+fn retired_brokers_without_a_mark_are_reinstated() {
     let world = World::of(3);
     world.state().retired.insert(BrokerId(4));
     world.scale(4).unwrap();
@@ -256,11 +256,9 @@ fn only_the_claims_of_the_stateful_set_count() {
 }
 
 #[test]
-fn the_mark_replaces_the_labels_of_an_older_chart() {
-    let older = || ("data-mq-3", json!({ "bellwether/retiring": "true" }));
+fn the_mark_is_read_from_the_first_claim() {
     let marked = ("data-mq-0", json!({ "bellwether/retired-above": "5" }));
-    assert_eq!(parsed_claims(&[older()]).retired_above, Some(3));
-    assert_eq!(parsed_claims(&[older(), marked]).retired_above, Some(5));
+    assert_eq!(parsed_claims(&[marked]).retired_above, Some(5));
 }
 
 #[test]

@@ -15,7 +15,7 @@ const COLUMNS: [&str; 10] =
     ["vhost", "kind", "name", "from", "to", "broker", "state", "rate", "forwarded", "backlog"];
 
 pub(super) async fn status(client: &Client, all_vhosts: bool, json: bool) -> Result<(), Failure> {
-    let all = links::list(client, (!all_vhosts).then(|| client.virtual_host())).await?;
+    let all = client.links((!all_vhosts).then(|| client.virtual_host())).await?;
     if json {
         return print_json(&all.iter().map(links::to_json).collect());
     }

@@ -6,7 +6,6 @@ mod list;
 use bellwether_client::Client;
 use bellwether_client::admin::{Component, Parameter, ParameterName, PutOutcome};
 use bellwether_definitions::{parameter, policy};
-use bellwether_management::operations::listings;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -118,7 +117,7 @@ async fn put(client: &Client, parameter: Parameter) -> Result<(Parameter, &'stat
 /// Names the policies that still federate from a deleted upstream.
 async fn warn_of_policies(client: &Client, deleted: &Parameter) -> Result<(), Failure> {
     let key = deleted.component.name();
-    for details in listings::policy_details(client).await? {
+    for details in client.policy_details().await.map_err(Failure::not_done)? {
         if policy::definition(&details).get(key).is_some_and(|name| name == deleted.name.as_str()) {
             print_warning(&format!("policy {} still names {deleted}", details.policy.name));
         }

@@ -3,7 +3,7 @@
 
 mod wait;
 
-use bellwether_client::admin::{PlaceError, Placement, PlacementChange};
+use bellwether_client::admin::{Placement, PlacementChange};
 use bellwether_client::{BrokerId, Client, QueueName};
 use bellwether_management::operations::text::brokers;
 use clap::Args;
@@ -66,14 +66,7 @@ pub async fn run(
     json: bool,
 ) -> Result<(), Failure> {
     let change = args.change();
-    let mut placement = match client.place_queue(queue, change.clone()).await {
-        Err(PlaceError::Unsupported { .. }) => {
-            return Err(Failure::not_done(
-                "the broker's version cannot move a queue; upgrade all brokers first",
-            ));
-        }
-        answer => answer?,
-    };
+    let mut placement = client.place_queue(queue, change.clone()).await?;
     if change.brokers.is_some() || change.replicas.is_some() {
         rack_warnings::before_move(client, queue, &placement).await?;
     }

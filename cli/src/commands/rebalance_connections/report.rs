@@ -25,7 +25,7 @@ pub fn print(
         }));
     }
     for id in unanswered {
-        print_warning(&format!("broker {id} is left out: it does not answer or is too old"));
+        print_warning(&format!("broker {id} is left out: it does not answer"));
     }
     if missing > 0 {
         let clients = counted(missing, "client has", "clients have");

@@ -49,7 +49,7 @@ pub fn tail(facts: &Facts, copy: &ReplicaDetail) -> Tail {
     // The earliest later epoch starts where this replica's last epoch ended.
     match later.chain(noted).min() {
         Some((epoch, Some(at))) => Tail::From { at, exact: epoch == last.next() },
-        // Older broker versions did not record epoch start offsets.
+        // The start of that epoch is not recorded.
         Some((_, None)) => Tail::Unknown,
         None if note.is_some_and(|note| note.term.is_none()) => Tail::Unknown,
         None => Tail::None,

@@ -24,7 +24,7 @@ fn survivor(messages: u64) -> Fixture {
 #[test]
 fn the_leaders_commit_note_gives_an_exact_count_of_known_losses() {
     let fixture = survivor(900).with_commit_note(1_400);
-    let preview = preview(&fixture.0);
+    let preview = preview(&fixture.facts());
     let best = &preview.candidates[0];
     assert_eq!((best.broker, best.lost, best.more), (BrokerId(3), 500, true));
     assert_eq!(preview.obstacle, None);
@@ -42,7 +42,7 @@ fn the_leaders_commit_note_gives_an_exact_count_of_known_losses() {
 #[test]
 fn abandoning_replicas_prints_a_warning_with_or_without_a_prompt() {
     let fixture = survivor(900);
-    let candidates = preview(&fixture.0).candidates;
+    let candidates = preview(&fixture.facts()).candidates;
     let agreed = |yes, answer: Option<&str>| {
         let mut output = Vec::new();
         let terminal = answer.map(str::as_bytes);
@@ -62,7 +62,7 @@ fn abandoning_replicas_prints_a_warning_with_or_without_a_prompt() {
 #[test]
 fn without_a_commit_note_the_preview_says_what_is_unknown() {
     let fixture = survivor(900);
-    let text = preview(&fixture.0).candidates[0].description(&fixture.0);
+    let text = preview(&fixture.facts()).candidates[0].description(&fixture.0);
     assert!(text.contains("no confirmed message is known to be lost"), "{text}");
     assert!(text.contains("after offset 901 may exist; none of the surviving replicas"), "{text}");
 }
@@ -71,7 +71,7 @@ fn without_a_commit_note_the_preview_says_what_is_unknown() {
 fn the_commit_offset_that_the_survivor_received_counts_as_known() {
     let mut fixture = survivor(900);
     fixture.replica(3).heard_committed = bellwether_client::admin::Offset(950);
-    let text = preview(&fixture.0).candidates[0].description(&fixture.0);
+    let text = preview(&fixture.facts()).candidates[0].description(&fixture.0);
     assert!(text.contains("after offset 950 may exist"), "{text}");
 }
 
@@ -79,7 +79,7 @@ fn the_commit_offset_that_the_survivor_received_counts_as_known() {
 fn candidates_are_ordered_by_loss_relative_to_the_longest_replica() {
     let mut fixture = Fixture::healthy().in_sync(&[1]).down(1).holds(2, 800).holds(3, 900);
     fixture.0.condition.queue.min_isr = 1;
-    let candidates = preview(&fixture.0).candidates;
+    let candidates = preview(&fixture.facts()).candidates;
     let losses: Vec<_> = candidates.iter().map(|p| (p.broker.0, p.lost)).collect();
     assert_eq!(losses, [(3, 0), (2, 100)]);
     let text = candidates[1].description(&fixture.0);
@@ -92,7 +92,7 @@ fn a_survivor_that_is_in_sync_loses_exactly_nothing() {
     let mut fixture = Fixture::healthy().in_sync(&[1, 2]).down(2).down(3);
     fixture.replica(1).starved = true;
     fixture.replica(1).role = ReplicaRole::Leads;
-    let preview = preview(&fixture.0);
+    let preview = preview(&fixture.facts());
     assert_eq!(preview.obstacle, None);
     let best = &preview.candidates[0];
     assert_eq!((best.broker, best.lost, best.more), (BrokerId(1), 0, false));
@@ -108,12 +108,12 @@ fn a_leader_that_has_not_noticed_its_lost_followers_is_not_reported_as_healthy()
     for other in &mut fixture.replica(1).others {
         other.gone = false;
     }
-    let obstacle = preview(&fixture.0).obstacle.unwrap();
+    let obstacle = preview(&fixture.facts()).obstacle.unwrap();
     assert!(obstacle.contains("try again in a few seconds"), "{obstacle}");
 }
 
 fn obstacle(fixture: Fixture) -> String {
-    preview(&fixture.0).obstacle.expect("the recovery must be refused")
+    preview(&fixture.facts()).obstacle.expect("the recovery must be refused")
 }
 
 #[test]
@@ -136,9 +136,9 @@ fn an_unclean_election_is_refused_if_it_is_unnecessary_or_impossible() {
 #[test]
 fn a_corrupt_or_replaced_in_sync_replica_does_not_block_recovery() {
     let corrupt = Fixture::healthy().in_sync(&[1, 2]).down(1).stopped(2, "damaged").holds(3, 900);
-    assert_eq!(preview(&corrupt.0).obstacle, None);
+    assert_eq!(preview(&corrupt.facts()).obstacle, None);
     let emptied = Fixture::healthy().in_sync(&[1, 2]).down(1).emptied(2).holds(3, 900);
-    let preview = preview(&emptied.0);
+    let preview = preview(&emptied.facts());
     assert_eq!(preview.obstacle, None);
     let order: Vec<u32> = preview.candidates.iter().map(|p| p.broker.0).collect();
     assert_eq!(order, [3, 2], "the empty replica comes last");
@@ -164,7 +164,7 @@ fn a_diverged_tail_does_not_reduce_the_reported_loss() {
         tail(&fixture.0, fixture.0.hosts[2].replica().unwrap()),
         Tail::From { at: Offset(80), exact: true }
     );
-    let best = &preview(&fixture.0).candidates[0];
+    let best = &preview(&fixture.facts()).candidates[0];
     assert_eq!((best.broker, best.lost, best.more, best.exact), (BrokerId(3), 16, true, true));
     let text = best.description(&fixture.0);
     assert!(
@@ -180,13 +180,13 @@ fn a_commit_note_without_an_epoch_gives_no_exact_loss() {
     let mut fixture = with_a_stale_tail();
     fixture.0.condition.committed.as_mut().unwrap().term = None;
     fixture.replica(3).enqueued_below = None;
-    let best = &preview(&fixture.0).candidates[0];
+    let best = &preview(&fixture.facts()).candidates[0];
     assert_eq!((best.lost, best.exact), (0, false));
     let text = best.description(&fixture.0);
     assert!(text.contains("whether confirmed messages are lost cannot be determined"), "{text}");
     let mut fixture = fixture.with_commit_note(130);
     fixture.0.condition.committed.as_mut().unwrap().term = None;
-    let text = preview(&fixture.0).candidates[0].description(&fixture.0);
+    let text = preview(&fixture.facts()).candidates[0].description(&fixture.0);
     assert!(text.contains("at least 30 confirmed messages are lost"), "{text}");
     assert!(text.contains("how many more cannot be determined"), "{text}");
 }
@@ -195,7 +195,7 @@ fn a_commit_note_without_an_epoch_gives_no_exact_loss() {
 fn an_older_broker_that_cannot_count_its_tail_gives_no_exact_loss() {
     let mut fixture = with_a_stale_tail();
     fixture.replica(3).enqueued_below = None;
-    let best = &preview(&fixture.0).candidates[0];
+    let best = &preview(&fixture.facts()).candidates[0];
     assert_eq!((best.lost, best.exact), (0, false));
     assert!(best.description(&fixture.0).contains("cannot be determined"));
 }
@@ -205,7 +205,7 @@ fn an_older_broker_that_cannot_count_its_tail_gives_no_exact_loss() {
 fn with_an_epoch_in_between_the_loss_is_a_lower_bound() {
     let mut fixture = with_a_stale_tail();
     fixture.0.condition.committed.as_mut().unwrap().term = Some((Epoch(5), Offset(80)));
-    let best = &preview(&fixture.0).candidates[0];
+    let best = &preview(&fixture.facts()).candidates[0];
     assert_eq!((best.lost, best.exact), (16, false));
 }
 
@@ -220,7 +220,7 @@ fn a_later_epoch_on_another_replica_also_reveals_a_diverged_tail() {
     other.member = member(2);
     (other.last_epoch, other.epoch_start) = (Some(Epoch(4)), Some(Offset(80)));
     (other.log_end, other.high_watermark, other.enqueued) = (Offset(91), Offset(91), 90);
-    let candidates = preview(&fixture.0).candidates;
+    let candidates = preview(&fixture.facts()).candidates;
     let losses: Vec<_> = candidates.iter().map(|p| (p.broker.0, p.lost, p.exact)).collect();
     assert_eq!(
         losses,
@@ -228,7 +228,7 @@ fn a_later_epoch_on_another_replica_also_reveals_a_diverged_tail() {
         "the later epoch ranks first despite its shorter log"
     );
     fixture.replica(2).epoch_start = None;
-    assert!(!preview(&fixture.0).candidates[1].exact);
+    assert!(!preview(&fixture.facts()).candidates[1].exact);
 }
 
 /// A restarted replica does not know its high watermark yet. It followed the leader that wrote the
@@ -237,7 +237,7 @@ fn a_later_epoch_on_another_replica_also_reveals_a_diverged_tail() {
 fn the_whole_log_of_a_replica_in_the_notes_epoch_counts() {
     let mut fixture = survivor(900).with_commit_note(1_400);
     fixture.replica(3).high_watermark = Offset(10);
-    let best = &preview(&fixture.0).candidates[0];
+    let best = &preview(&fixture.facts()).candidates[0];
     assert_eq!((best.lost, best.exact), (500, true));
 }
 
@@ -252,28 +252,39 @@ fn restarted_member() -> Fixture {
 #[test]
 fn a_short_member_comes_after_a_longer_replica_outside_the_isr() {
     let fixture = restarted_member().with_commit_note(110);
-    let preview = preview(&fixture.0);
+    let preview = preview(&fixture.facts());
     let losses: Vec<_> = preview.candidates.iter().map(|it| (it.broker.0, it.lost)).collect();
     assert_eq!((losses, preview.obstacle), (vec![(3, 50), (1, 100)], None));
-    let sentence = explain(&fixture.0).sentence;
+    let sentence = explain(&fixture.facts()).sentence;
     assert!(sentence.contains("broker 1 has lost at least 100 confirmed messages"), "{sentence}");
 }
 
 #[test]
 fn the_loss_of_an_unverified_member_is_unknown() {
     let fixture = restarted_member().down(3);
-    let best = &preview(&fixture.0).candidates[0];
+    let best = &preview(&fixture.facts()).candidates[0];
     assert_eq!((best.lost, best.more), (0, true));
     assert!(best.description(&fixture.0).contains("the loss is unknown"));
 }
 
+/// G21: its status may be outdated, so nothing is concluded from it.
+#[test]
+fn a_replica_without_evidence_is_no_candidate_and_makes_the_loss_unknown() {
+    let mut facts = restarted_member().facts();
+    facts.hosts[2].evidence = None;
+    let preview = preview(&facts);
+    let candidates: Vec<_> = preview.candidates.iter().map(|it| (it.broker.0, it.more)).collect();
+    assert_eq!(candidates, [(1, true)]);
+}
+
 /// G21: only an operator can end this wait, so the preview must not announce an election.
 #[test]
-fn members_that_know_they_are_short_can_be_recovered_whatever_the_facts_show() {
+fn members_that_know_they_are_short_can_be_recovered() {
     let mut fixture = restarted_member().in_sync(&[1, 3]).holds(3, 10).role(3, ReplicaRole::Waits);
-    let why = format!("{}: it lacks committed records", ReplicaDetail::UNVERIFIED);
-    fixture.replica(3).why = Some(why.clone());
-    assert!(preview(&fixture.0).obstacle.unwrap().contains("broker 1 is live"));
-    fixture.replica(1).why = Some(why);
-    assert_eq!(preview(&fixture.0).obstacle, None);
+    fixture.replica(3).why = Some(ReplicaDetail::UNVERIFIED.to_owned());
+    assert!(preview(&fixture.facts()).obstacle.unwrap().contains("broker 1 is live"));
+    for broker in [1, 3] {
+        fixture.replica(broker).heard_committed = Offset(51);
+    }
+    assert_eq!(preview(&fixture.facts()).obstacle, None);
 }

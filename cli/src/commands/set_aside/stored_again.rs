@@ -9,7 +9,6 @@ use bellwether_protocol::client::{IDENTITY_BYTES, SetAsidePage};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId};
 use bellwether_queue::OffsetSet;
 
-use crate::commands::table::print_warning;
 use crate::outcome::Failure;
 
 /// Resends follow a failover closely, so the search ends after this many pages. They cover up to
@@ -57,10 +56,7 @@ impl StoredAgain {
         let mut stored = Stored::new();
         let mut from = (Offset(0), 0);
         for _ in 0..PAGES_MAX {
-            let Some(page) = self.leader.identities(self.queue, epoch, from).await? else {
-                print_warning("the queue's leader is older than 0.1.6, so no message is skipped");
-                break;
-            };
+            let page = self.leader.identities(self.queue, epoch, from).await?;
             let (identities, _) = page.identities.as_chunks::<IDENTITY_BYTES>();
             stored.extend(identities.iter().map(|identity| (*identity, None)));
             let Some(next) = page.next else { break };

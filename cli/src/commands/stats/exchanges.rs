@@ -1,10 +1,10 @@
 //! The message rates of exchanges, for `exchange list` and `exchange describe`.
 
 use bellwether_client::stats::{ExchangeStats, Meter};
-use bellwether_client::{Client, ErrorCode, ExchangeName, QueryError};
+use bellwether_client::{Client, ExchangeName};
 use serde_json::{Value, json};
 
-use super::figures::{or_unknown, rate};
+use super::figures::rate;
 use super::warn_if_unanswered;
 use crate::commands::table::grouped;
 use crate::outcome::Failure;
@@ -19,43 +19,37 @@ const FIGURES: [Figure; 4] = [
     ("returned", "unroutable, returned", |stats| stats.returned),
 ];
 
-/// The exchanges that have been published to, sorted by name. `None` if the broker is too old.
-pub struct ExchangeRates(Option<Vec<ExchangeStats>>);
+/// The exchanges that have been published to, sorted by name.
+pub struct ExchangeRates(Vec<ExchangeStats>);
 
 impl ExchangeRates {
     pub async fn load(client: &Client) -> Result<ExchangeRates, Failure> {
-        let overview = match client.overview(Some(client.virtual_host())).await {
-            Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. }) => {
-                return Ok(ExchangeRates(None));
-            }
-            answer => answer?,
-        };
+        let overview = client.overview(Some(client.virtual_host())).await?;
         warn_if_unanswered(&overview.unanswered, "the rates lack what is published there");
-        Ok(ExchangeRates(Some(overview.exchanges)))
+        Ok(ExchangeRates(overview.exchanges))
     }
 
     /// The published, routed, dropped and returned messages per second.
     pub fn cells(&self, name: &ExchangeName) -> [String; 4] {
-        FIGURES.map(|(_, _, of)| or_unknown(self.meter(name, of).map(|meter| rate(meter.rate))))
+        FIGURES.map(|(_, _, of)| rate(self.meter(name, of).rate))
     }
 
     /// The label and the text of each figure.
     pub fn lines(&self, name: &ExchangeName) -> [(&'static str, String); 4] {
         let text = |meter: Meter| format!("{} ({}/s)", grouped(meter.total), rate(meter.rate));
-        FIGURES.map(|(_, label, of)| (label, or_unknown(self.meter(name, of).map(text))))
+        FIGURES.map(|(_, label, of)| (label, text(self.meter(name, of))))
     }
 
     pub fn add_to_json(&self, name: &ExchangeName, object: &mut Value) {
         for (key, _, of) in FIGURES {
             let meter = self.meter(name, of);
-            object[key] = json!(meter.map(|meter| meter.total));
-            object[format!("{key}_rate")] = json!(meter.map(|meter| meter.rate.per_second()));
+            object[key] = json!(meter.total);
+            object[format!("{key}_rate")] = json!(meter.rate.per_second());
         }
     }
 
-    fn meter(&self, name: &ExchangeName, of: fn(&ExchangeStats) -> Meter) -> Option<Meter> {
-        let all = self.0.as_ref()?;
-        let found = all.binary_search_by(|one| one.name.cmp(name));
-        Some(found.map(|at| of(&all[at])).unwrap_or_default())
+    fn meter(&self, name: &ExchangeName, of: fn(&ExchangeStats) -> Meter) -> Meter {
+        let found = self.0.binary_search_by(|one| one.name.cmp(name));
+        found.map(|at| of(&self.0[at])).unwrap_or_default()
     }
 }

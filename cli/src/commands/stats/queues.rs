@@ -1,8 +1,6 @@
 //! `queue list`: queues with their message counts, rates and health.
 
-use bellwether_client::stats::{
-    Page, QueueActivity, QueueQuery, QueueSort, QueueState, QueueStats,
-};
+use bellwether_client::stats::{QueueActivity, QueueQuery, QueueSort, QueueState, QueueStats};
 use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueSummary, VirtualHost};
 use bellwether_definitions::Queue;
 use clap::Args;
@@ -13,7 +11,7 @@ use super::grid::{Column, WIDE};
 use super::{ListingArgs, Order, warn_if_unanswered};
 use crate::commands::ClientArgs;
 use crate::commands::queue::summary_json;
-use crate::commands::table::{grouped, listed, print_warning};
+use crate::commands::table::{grouped, listed};
 use crate::outcome::Failure;
 
 pub const ORDERS: [Order<QueueSort>; 12] = [
@@ -102,15 +100,7 @@ pub async fn list(client: &Client, args: &ListArgs, flags: &ClientArgs) -> Resul
     (query.name, query.limit) = (args.listing.name_filter(), args.listing.limit);
     (query.leader, query.unhealthy) = (args.leader.map(BrokerId), args.unhealthy);
     (query.sort, query.descending) = (args.sort.key, args.sort.descending != args.listing.reverse);
-    let page = match client.queue_stats(&query).await {
-        Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. })
-            if !args.all_vhosts =>
-        {
-            print_warning("the broker is too old to report counts and rates, so they are unknown");
-            without_figures(client.queues().await?, &flags.vhost, &query)
-        }
-        answer => answer?,
-    };
+    let page = client.queue_stats(&query).await?;
     if let Some(leader) = query.leader.filter(|_| page.filtered == 0) {
         check_broker_exists(client, leader).await?;
     }
@@ -122,48 +112,6 @@ pub async fn list(client: &Client, args: &ListArgs, flags: &ClientArgs) -> Resul
         warn_if_unanswered(&page.unanswered, "the figures of the queues led there are unknown");
     }
     Ok(())
-}
-
-/// Answers `query` from the plain list of a broker that has no statistics.
-fn without_figures(
-    queues: Vec<QueueSummary>,
-    host: &VirtualHost,
-    query: &QueueQuery,
-) -> Page<QueueStats> {
-    let mut page = Page::<QueueStats>::default();
-    page.total = queues.len() as u64;
-    let text = query.name.text.to_lowercase();
-    for summary in queues {
-        let mut queue = QueueStats::new(host.clone(), summary);
-        queue.state = state_from_metadata(&queue.summary);
-        if queue.summary.name.as_str().to_lowercase().contains(&text)
-            && query.leader.is_none_or(|leader| queue.summary.leader == Some(leader))
-            && !(query.unhealthy && queue.state == QueueState::Running)
-        {
-            page.items.push(queue);
-        }
-    }
-    page.items.sort_by(|a, b| {
-        let order = match query.sort {
-            QueueSort::Name => a.summary.name.cmp(&b.summary.name),
-            QueueSort::Leader => a.summary.leader.cmp(&b.summary.leader),
-            QueueSort::State => a.state.cmp(&b.state),
-            _ => std::cmp::Ordering::Equal,
-        };
-        if query.descending { order.reverse() } else { order }
-    });
-    page.filtered = page.items.len() as u64;
-    page.items.truncate(query.limit.map_or(usize::MAX, |limit| limit as usize));
-    page
-}
-
-fn state_from_metadata(queue: &QueueSummary) -> QueueState {
-    match queue.in_sync.len() {
-        _ if queue.leader.is_none() => QueueState::NoLeader,
-        in_sync if in_sync < usize::from(queue.min_isr) => QueueState::BelowMinIsr,
-        in_sync if in_sync < queue.replicas.len() => QueueState::UnderReplicated,
-        _ => QueueState::Running,
-    }
 }
 
 fn figure(queue: &QueueStats, cell: fn(&QueueActivity) -> String) -> String {

@@ -106,20 +106,19 @@ pub async fn run(args: StreamArgs) -> Result<(), Failure> {
             deduplication,
         }) => {
             check_declaration(&client, &name, (partitions.is_some(), replicas)).await?;
-            let options = StreamOptions::default().replicas(replicas);
-            let options = max_age.map_or(options, |age| options.max_age(age.0));
-            let options = max_bytes.map_or(options, |bytes| options.max_bytes(bytes.0));
-            match (partitions, deduplication.for_queues()?) {
-                (Some(count), Some(keys)) => {
-                    client.declare_deduplicated_partitions(&name, count, &keys, options).await?;
-                }
-                (Some(count), None) => {
-                    client.declare_partitioned_stream(&name, count, options).await?;
-                }
-                (None, Some(keys)) => {
-                    client.declare_deduplicated_stream(&name, &keys, options).await?
-                }
-                (None, None) => client.declare_stream(&name, options).await?,
+            let mut options = StreamOptions::default().replicas(replicas);
+            if let Some(age) = max_age {
+                options = options.max_age(age.0);
+            }
+            if let Some(bytes) = max_bytes {
+                options = options.max_bytes(bytes.0);
+            }
+            if let Some(keys) = deduplication.for_queues()? {
+                options = options.deduplication(keys);
+            }
+            match partitions {
+                Some(count) => client.declare_partitioned_stream(&name, count, options).await?,
+                None => client.declare_stream(&name, options).await?,
             }
             (json!({ "stream": name.as_str() }), format!("stream {name} is declared"))
         }

@@ -1,8 +1,7 @@
 //! A requested change to a user: its messages, and how a broker applies it.
 
-use bellwether_client::admin::{AccountUpdate, Password, Permissions, Put, UserName};
+use bellwether_client::admin::{AccountUpdate, Password, Permissions, Put, UserName, UserTag};
 use bellwether_client::{Client, VirtualHost};
-use bellwether_management::operations::listings::built_in_tags;
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::json;
 
@@ -126,8 +125,7 @@ impl Change {
         Ok(())
     }
 
-    /// Applies the change through a broker. Uses the requests that every version knows if they can
-    /// express it.
+    /// Applies the change through a broker.
     pub async fn apply(
         self,
         client: &Client,
@@ -174,6 +172,11 @@ pub fn set_loopback_only(name: &UserName, only: bool) -> AccountUpdate {
     let mut update = AccountUpdate::new(name.clone());
     (update.loopback_only, update.must_exist) = (Some(only), true);
     update
+}
+
+/// `tags` as [`UserTag`]s, if all of them are.
+fn built_in_tags(tags: &[String]) -> Option<Vec<UserTag>> {
+    tags.iter().map(|name| UserTag::ALL.into_iter().find(|tag| tag.name() == name)).collect()
 }
 
 #[cfg(test)]

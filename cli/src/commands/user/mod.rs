@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use bellwether_client::admin::{Permissions, UserName, tag};
-use bellwether_management::operations::listings;
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args, Subcommand, ValueEnum};
@@ -192,7 +191,7 @@ pub async fn run(args: UserArgs) -> Result<(), Failure> {
     let Some((name, change)) = requested_change(&args)? else {
         let accounts = match direct::session(&args).await? {
             Some(session) => direct::accounts(&args, &session).await?,
-            None => listings::accounts(&args.client.client().await?, false).await?,
+            None => args.client.client().await?.accounts(false).await.map_err(Failure::not_done)?,
         };
         return list::print(&accounts, json);
     };

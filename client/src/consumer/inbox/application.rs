@@ -62,8 +62,8 @@ impl Inbox {
         offset: Offset,
     ) {
         let mut state = self.state.lock();
-        // After close, the detach requeues it. An older broker would fill the freed prefetch with
-        // another message, whose requeue count would then rise too.
+        // After close, the detach requeues it. Another message could fill the freed prefetch,
+        // and its requeue count would then rise too.
         if state.closed || !state.held.remove(generation, offset) {
             return;
         }

@@ -28,7 +28,7 @@ pub(super) struct Releases {
     in_flight: u8,
     /// The first buffered message may have expired, so the leader is to have them all back.
     wants_expiry_check: bool,
-    /// The broker is too old, or the queue is of a kind that has no releases.
+    /// The queue is of a kind that has no releases.
     is_unsupported: bool,
 }
 

@@ -8,7 +8,6 @@ use bellwether_protocol::ids::Seq;
 use super::{ProducerCore, State};
 use crate::error::{FlushError, PublishError};
 use crate::message::Message;
-use crate::producer::outcome::schedules_unsupported;
 use crate::producer::sender::{CloneId, Sender};
 use crate::producer::window::{Address, SendCall, Window};
 
@@ -38,11 +37,7 @@ impl ProducerCore {
         if !state.window.admits(address, message.size(), call.now) {
             return Ok(Offer::Full);
         }
-        if message.schedule.is_some()
-            && state.attachment.as_ref().is_some_and(|to| !to.link.welcome().schedules)
-        {
-            return Err(schedules_unsupported());
-        }
+
         if may_yield && state.window.is_overdue(call.now) {
             return Ok(Offer::YieldFirst);
         }

@@ -9,7 +9,7 @@ use bellwether_protocol::ids::{ProducerHandle, Seq};
 use super::{Attachment, Flow, ProducerCore, Redirect, State, Work};
 use crate::error::PublishError;
 use crate::link::Link;
-use crate::producer::outcome::{PublishOutcome, schedules_unsupported};
+use crate::producer::outcome::PublishOutcome;
 
 impl ProducerCore {
     pub(in crate::producer) async fn wait_for_work(&self) {
@@ -81,29 +81,10 @@ impl ProducerCore {
             withheld: None,
             is_host_full: false,
             flow: Flow::Open,
-            approved: !self.mandatory,
         };
         state.detach();
         state.attachment = Some(attachment);
-        state.window.mix_keys(link.welcome().keyed);
         state.queued = false;
-        if !link.welcome().schedules {
-            let mut wake = Vec::new();
-            state.window.refuse_scheduled(&schedules_unsupported(), &mut wake);
-            self.unlock_and_wake(state, wake);
-        }
-    }
-
-    /// Allows sending, once the broker's response shows that it supports the producer's options.
-    pub(in crate::producer) fn approve(self: &Arc<Self>) {
-        let line = {
-            let mut state = self.state.lock();
-            if let Some(attachment) = &mut state.attachment {
-                attachment.approved = true;
-            }
-            state.link_to_schedule()
-        };
-        self.schedule_write(line);
     }
 
     /// Ends the attachment. Nothing is sent until the next one.

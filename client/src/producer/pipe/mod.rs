@@ -102,9 +102,6 @@ struct Attachment {
     /// Whether messages wait for room in the virtual host.
     is_host_full: bool,
     flow: Flow,
-    /// Whether the broker supports the producer's options. Known from the attach response, which
-    /// may be processed after the first credit.
-    approved: bool,
 }
 
 /// The send state of an attachment, from the least restrictive to the most.
@@ -270,10 +267,7 @@ impl State {
     fn link_to_schedule(&mut self) -> Option<Arc<Link>> {
         let attachment = self.attachment.as_ref()?;
         let left = attachment.remaining_credit();
-        let open = attachment.flow.is_sending()
-            && attachment.approved
-            && left.messages > 0
-            && left.bytes > 0;
+        let open = attachment.flow.is_sending() && left.messages > 0 && left.bytes > 0;
         if self.queued || !open || !self.window.has_unsent() {
             return None;
         }

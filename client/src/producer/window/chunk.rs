@@ -64,7 +64,6 @@ impl Batch {
         (from, count): (u32, u32),
         credit: Credit,
         routes: &RouteHistory,
-        mixes_keys: bool,
     ) -> Option<Chunk> {
         // A frame names one earlier route for all its messages. The default exchange has no routes.
         let has_routes = !self.address.exchange.is_default();
@@ -72,12 +71,8 @@ impl Batch {
             true => with_one_route(&self.slots[from as usize..(from + count) as usize]),
             false => (count, None),
         };
-        let mut messages = slice_within_credit(&self.block, from, count, credit)?;
-        let mut address = self.address.clone();
-        // The batch was filled while the producer was attached to a newer broker.
-        if messages.is_keyed() && !mixes_keys {
-            (address.routing_key, messages) = messages.split_by_key(&address.routing_key)?;
-        }
+        let messages = slice_within_credit(&self.block, from, count, credit)?;
+        let address = self.address.clone();
         self.sent = from + messages.count();
 
         let slots = &mut self.slots[from as usize..self.sent as usize];

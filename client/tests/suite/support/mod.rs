@@ -48,7 +48,7 @@ pub struct FakeBroker {
 pub struct Session {
     /// The history in the latest consumer attach.
     pub history: Option<ConsumerHistory>,
-    /// Unless this is set, releases are refused as an older broker would, and are not returned.
+    /// Unless this is set, releases are refused as for a stream, and are not returned.
     pub knows_releases: bool,
     framed: Framed<TcpStream, FrameCodec<ClientFrame>>,
     broker: BrokerAddress,
@@ -125,8 +125,8 @@ impl FakeBroker {
             message_bytes_max: self.message_bytes_max,
             brokers: self.peers.clone(),
             proof: None,
-            keyed: false,
-            schedules: false,
+            keyed: true,
+            schedules: true,
         }
     }
 }
@@ -169,7 +169,7 @@ impl Session {
         .await
     }
 
-    /// Reads an attach as an older broker does, and keeps the history that it would ignore.
+    /// Moves the history of an attach into `self.history`, so that tests can match on the rest.
     fn without_history(&mut self, frame: ClientFrame) -> ClientFrame {
         let ClientFrame::Request {
             id,

@@ -412,8 +412,7 @@ groups:
           description: "{{ $labels.instance }} could not import all of its definitions file at its start. Messages for a missing queue are unroutable."
           runbook_url: docs/runbooks.md#bellwetherdefinitionsnotimported
       - alert: BellwetherCertificateEnds
-        # The second part is for brokers before 0.1.8, which lack the first metric.
-        expr: '(bellwether_tls_due_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() or ((bellwether_tls_client_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400 or (bellwether_tls_peer_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400 or (bellwether_tls_coordinator_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400) unless bellwether_tls_due_certificate_expires_timestamp_seconds{job="bellwether"}'
+        expr: '(bellwether_tls_due_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time()'
         for: 0m
         labels:
           severity: warning

@@ -11,11 +11,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use bellwether_amqp::{BasicProperties, Field};
+use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::{
-    DeadLetters, Deduplication, ExchangeName, QueueLimits, QueueOptions, RoutingKey,
+    DeadLetters, Deduplication, ExchangeKind, ExchangeName, QueueLimits, QueueOptions, RoutingKey,
 };
-use bellwether_protocol::deduplication::KEY_HEADER;
+use bellwether_protocol::deduplication::{DEDUPLICATING_TYPE, KEY_HEADER};
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
+use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;
+use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -107,9 +110,10 @@ async fn declare(driver: &Driver, by_id: &str, routed: &str) -> Result<()> {
     let client = driver.client();
     let resends = Deduplication::by_message_id().cache_ttl(KEY_TTL);
     client.declare_deduplicated(by_id, &resends, QueueOptions::default()).await?;
-    client
-        .declare_deduplicated_exchange(routed, &Deduplication::default().cache_ttl(KEY_TTL))
-        .await?;
+    let arguments =
+        json!({ TYPE_ARGUMENT: DEDUPLICATING_TYPE, "x-cache-ttl": KEY_TTL.as_millis() as u64 });
+    let declaration = AmqpDeclaration { durable: true, arguments: arguments.to_string() };
+    client.declare_amqp_exchange(routed, ExchangeKind::Fanout.into(), declaration).await?;
     client.declare_with(routed, QueueOptions::default()).await?;
     driver.bind(routed, routed, "").await?;
     Ok(())

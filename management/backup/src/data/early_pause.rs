@@ -28,10 +28,8 @@ impl EarlyPause {
     pub async fn begin(&mut self, client: &Client) -> Result<(), Failure> {
         let all = Selection::default();
         let queues = selected_queues(client, &all).await?;
-        // The virtual host's turn reports a cluster that cannot pause.
-        if probe(client, &queues, &mut self.unreadable, &mut self.link_cursors).await?.is_none() {
-            pause_all(client, &all, queues, &self.pauses, &mut self.unreadable).await?;
-        }
+        probe(client, &queues, &mut self.unreadable, &mut self.link_cursors).await?;
+        pause_all(client, &all, queues, &self.pauses, &mut self.unreadable).await?;
         Ok(())
     }
 

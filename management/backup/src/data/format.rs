@@ -26,10 +26,6 @@ use super::outline::Outline;
 /// The first bytes of every data backup.
 pub const MAGIC: [u8; 8] = *b"BELLDATA";
 
-/// The format of a backup without scheduled messages, which every release reads.
-pub const FORMAT_BASIC: u32 = 1;
-/// Adds scheduled messages.
-pub const FORMAT_WITH_SCHEDULES: u32 = 2;
 /// Adds the state of messages, pending transfers, and the offsets and cursors of streams.
 pub const FORMAT_WITH_STATE: u32 = 3;
 /// Adds deduplication keys and publishing ids.
@@ -46,7 +42,7 @@ pub const FRAME_PREFIX_BYTES: usize = 8;
 /// Maximum frame size: the largest message with its names and headers, plus headroom.
 pub const FRAME_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The writer flushes a message frame once it reaches this size.
+/// The size of the writer's buffer.
 pub const FRAME_TARGET_BYTES: usize = 1024 * 1024;
 
 /// Size of a message's fixed fields.
@@ -138,17 +134,13 @@ pub struct BackupMessage {
 }
 
 impl BackupMessage {
-    /// The oldest format that can hold the message.
-    pub fn format(&self) -> u32 {
-        if self.due_ms.or(self.ttl_ms).is_some() { FORMAT_WITH_SCHEDULES } else { FORMAT_BASIC }
-    }
-
     /// Combined size of the headers and the body.
     pub fn size(&self) -> u64 {
         (self.headers.as_ref().map_or(0, Bytes::len) + self.body.len()) as u64
     }
 
     /// Appends the message to a frame payload.
+    #[cfg(test)]
     pub fn encode(&self, out: &mut BytesMut) {
         let headers = self.headers.as_deref().unwrap_or_default();
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };

@@ -1,6 +1,5 @@
 //! Data backups: copies queued messages to a file without consuming them, and restores them.
 
-mod browse;
 mod contents;
 mod early_pause;
 mod export;

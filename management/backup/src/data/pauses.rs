@@ -105,19 +105,6 @@ impl Drop for Pauses {
     }
 }
 
-/// If `error` means that the cluster cannot save or restore the state of queues, the reason.
-pub fn why_unsupported(error: &QueryError) -> Option<String> {
-    match error {
-        QueryError::Refused { code: ErrorCode::MalformedFrame, .. } => {
-            Some("a broker is older than 0.1.3".to_owned())
-        }
-        QueryError::Refused { code: ErrorCode::UnsupportedVersion, message, .. } => {
-            Some(message.clone())
-        }
-        _ => None,
-    }
-}
-
 async fn keep_renewing(holder: u64, queues: Arc<Mutex<Vec<QueueBackup>>>) {
     loop {
         tokio::time::sleep(RENEW_INTERVAL).await;

@@ -98,7 +98,6 @@ impl Preflight<'_> {
     ) -> Result<BTreeMap<String, Target>, Failure> {
         self.progress.check_writable()?;
         let mut targets = BTreeMap::new();
-        let mut is_checked = true;
         for (name, there) in there {
             let saved = &found.queues[&name];
             let outline = match self.progress.imports {
@@ -107,7 +106,7 @@ impl Preflight<'_> {
             };
             let is_new = self.begin(saved, &there, outline.as_ref())?;
             let route = self.route(saved, &there).await?;
-            is_checked &= self.dry_run(saved, &there, Volume::default()).await?;
+            self.dry_run(saved, &there, Volume::default()).await?;
             // A restore that has begun had its space checked then. A stream is never full.
             if is_new && !is_stream(&there) {
                 self.check_length(saved, &there, outline.as_ref()).await?;
@@ -115,9 +114,7 @@ impl Preflight<'_> {
             let page_bytes = outline.map_or(PAGE_BYTES, |it| it.page_bytes_max as usize);
             targets.insert(name, Target { queue: there.queue, route, page_bytes });
         }
-        if !is_checked {
-            self.console.warn_unchecked();
-        }
+
         Ok(targets)
     }
 
@@ -234,10 +231,10 @@ impl Preflight<'_> {
         outline: Option<&QueueOutline>,
     ) -> Result<(), Failure> {
         let Some((was, is)) = saved.outline.as_ref().zip(outline) else {
-            return self.dry_run(saved, there, saved.ready.plus(saved.leaving)).await.map(drop);
+            return self.dry_run(saved, there, saved.ready.plus(saved.leaving)).await;
         };
         if !was.fits_into(is) || there.counts.ready > 0 {
-            return self.dry_run(saved, there, saved.ready).await.map(drop);
+            return self.dry_run(saved, there, saved.ready).await;
         }
         if let DryRunAnswer::Refused(_) = self.ask(saved, there, saved.ready).await? {
             let name = &there.queue.name;
@@ -249,17 +246,17 @@ impl Preflight<'_> {
         Ok(())
     }
 
-    /// Fails if the broker would refuse the messages. Returns whether it could tell.
+    /// Fails if the broker would refuse the messages.
     async fn dry_run(
         &self,
         saved: &SavedQueue,
         there: &Described,
         volume: Volume,
-    ) -> Result<bool, Failure> {
+    ) -> Result<(), Failure> {
         match self.ask(saved, there, volume).await? {
-            DryRunAnswer::Accepted(_) => Ok(true),
+            DryRunAnswer::Accepted(_) => Ok(()),
             DryRunAnswer::Refused(why) => Err(refused(there, &format!(": {why}"))),
-            _ => Ok(false),
+            _ => Err(refused(there, ": the broker cannot check whether it takes the messages")),
         }
     }
 

@@ -2,9 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use bellwether_client::{
-    Client, ErrorCode, GroupBy, Message, ProducerBuilder, QueryError, QueueName,
-};
+use bellwether_client::{Client, GroupBy, Message, ProducerBuilder, QueueName};
 use bellwether_protocol::deduplication::widen_marks;
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
@@ -96,12 +94,7 @@ async fn uses_routing_keys(
     queue: &QueueName,
     has_ttls: bool,
 ) -> Result<bool, Failure> {
-    let stats = match client.queue_detail(queue).await {
-        Ok(detail) => detail.stats,
-        // A broker without statistics has no importers either.
-        Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. }) => return Ok(false),
-        Err(error) => return Err(error.into()),
-    };
+    let stats = client.queue_detail(queue).await?.stats;
     let parse = |json: Option<String>| match json {
         Some(json) => json.parse().map_err(Failure::not_done),
         None => Ok(Value::Null),

@@ -11,7 +11,7 @@ use bellwether_protocol::client::{RESTORE_HOLDER, RESTORE_LEASE};
 use super::contents::Contents;
 use super::import::import;
 use super::now_ms;
-use super::pauses::{Pauses, why_unsupported};
+use super::pauses::Pauses;
 use super::preflight::{self, Preflight, Target};
 use super::progress::Progress;
 use super::publish::publish;
@@ -144,7 +144,6 @@ impl<'a> Restore<'a> {
 async fn beyond_byte_limit(client: &Client, found: &Contents) -> Option<String> {
     let limits = match client.limit_use(Some(client.virtual_host().clone())).await {
         Ok(limits) => limits,
-        Err(error) if why_unsupported(&error).is_some() => return None,
         Err(error) => return Some(format!("it is unknown whether max-bytes has room: {error}")),
     };
     let of_host = limits.iter().find(|it| it.limit == bellwether_client::admin::limit::BYTES)?;
@@ -172,7 +171,7 @@ async fn why_not_import(
         Err(QueryError::Refused { code: ErrorCode::AccessRefused, .. }) => {
             Ok(Some("only an administrator may restore the state of messages".to_owned()))
         }
-        Err(error) => why_unsupported(&error).map(Some).ok_or_else(|| error.into()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -15,19 +15,16 @@ use uuid::Uuid;
 use super::early_pause::EarlyPause;
 use super::format::{Begin, QueueEnd};
 use super::link_cursors::LinkCursors;
-use super::pauses::{CONCURRENCY, Pauses, why_unsupported};
+use super::pauses::{CONCURRENCY, Pauses};
 use super::unreadable::{Unreadable, is_silence};
 use super::write::{BackupWriter, Turn};
-use super::{browse, export, now_ms};
+use super::{export, now_ms};
 use crate::{Console, Failure, Interrupts, Meter, Selection};
 
 /// How often the queues are listed again to find those that were declared meanwhile.
 const RELISTINGS_MAX: usize = 3;
 /// How long a backup that has failed or was interrupted tries to end its pauses.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
-
-const NOT_SAVED: &str = "the backup lacks pending dead letters, messages that move between queues \
-    meanwhile, priorities, TTLs, retry delays and the cursors of streams";
 
 /// What a backup has written. Without any `kept` queue, it has left no file.
 #[derive(Default)]
@@ -123,24 +120,20 @@ async fn write(
     let mut part = BackupWriter::begin(file, begin)?;
     let mut unreadable = Unreadable::default();
     let mut link_cursors = early.map(|early| early.link_cursors.clone()).unwrap_or_default();
-    let unsupported = probe(client, &queues, &mut unreadable, &mut link_cursors).await?;
-    match &unsupported {
-        Some(why) => saved.warnings.push(format!("{NOT_SAVED}, because {why}")),
-        None => queues = pause_all(client, selection, queues, pauses, &mut unreadable).await?,
-    }
+    probe(client, &queues, &mut unreadable, &mut link_cursors).await?;
+    queues = pause_all(client, selection, queues, pauses, &mut unreadable).await?;
     if let Some(early) = early {
         saved.warnings.extend(early.check(&queues, &unreadable).await?);
     }
     saved.warnings.iter().for_each(|warning| console.warning(warning));
     let mut meter = console.meter("read", None);
     for queue in queues {
-        let turn = match unsupported {
-            _ if unreadable.contains(&queue.name) => Turn::Stopped,
-            Some(_) => browse::save(client, &queue.name, &mut part, &mut *meter).await?,
-            None if exchange_of_delay_queue(queue.name.as_str()).is_some() => {
-                save_exchange(client, &queue, routing, &mut part, &mut *meter).await?
-            }
-            None => export::save(client, &queue, &link_cursors, &mut part, &mut *meter).await?,
+        let turn = if unreadable.contains(&queue.name) {
+            Turn::Stopped
+        } else if exchange_of_delay_queue(queue.name.as_str()).is_some() {
+            save_exchange(client, &queue, routing, &mut part, &mut *meter).await?
+        } else {
+            export::save(client, &queue, &link_cursors, &mut part, &mut *meter).await?
         };
         match turn {
             Turn::Saved(end) => saved.kept.push((queue.name, end)),
@@ -209,14 +202,14 @@ pub(super) async fn selected_queues(
     Ok(queues)
 }
 
-/// Why the cluster cannot save the state of queues, if it cannot. Also finds the unreadable queues,
-/// so that no pause lasts while the backup waits for them, and the cursors of links.
+/// Finds the unreadable queues, so that no pause lasts while the backup waits for them, and the
+/// cursors of links.
 pub(super) async fn probe(
     client: &Client,
     queues: &[QueueSummary],
     unreadable: &mut Unreadable,
     link_cursors: &mut LinkCursors,
-) -> Result<Option<String>, Failure> {
+) -> Result<(), Failure> {
     for some in queues.chunks(CONCURRENCY) {
         let mut asked = Vec::new();
         for queue in some.iter().filter(|queue| !unreadable.contains(&queue.name)) {
@@ -229,14 +222,13 @@ pub(super) async fn probe(
                 Err(QueryError::NoSuchQueue { .. } | QueryError::QueueStopped { .. }) => {}
                 Err(error) if is_silence(&error) => silent.push(queue.name.clone()),
                 Err(error) => {
-                    let failed = || Failure::NotDone(format!("queue {}: {error}", queue.name));
-                    return why_unsupported(&error).map(Some).ok_or_else(failed);
+                    return Err(Failure::NotDone(format!("queue {}: {error}", queue.name)));
                 }
             }
         }
         unreadable.add(client, silent).await?;
     }
-    Ok(None)
+    Ok(())
 }
 
 /// Pauses `queues`, and any new queue that they may have transferred messages to until then.

@@ -44,7 +44,7 @@ fn write_to(path: &Path) -> Vec<BackupMessage> {
     let mut part = write::BackupWriter::begin(path, begin()).unwrap();
     part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 20, outline: None })
         .unwrap();
-    messages.iter().for_each(|message| part.message(message).unwrap());
+    part.stateless_messages(1, &messages);
     assert_eq!(part.end_queue().unwrap().messages, 19);
     part.queue(QueueBegin { name: "empty".into(), id: "e".into(), until: 0, outline: None })
         .unwrap();
@@ -127,7 +127,7 @@ fn a_missing_or_reordered_frame_is_detected() {
     part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 100, outline: None })
         .unwrap();
     let large = |offset| BackupMessage { body: Bytes::from(vec![1; 1 << 20]), ..message(offset) };
-    (1..4).for_each(|offset| part.message(&large(offset)).unwrap());
+    (1..4).for_each(|offset| part.stateless_messages(1, &[large(offset)]));
     part.end_queue().unwrap();
     part.finish().unwrap();
     let bytes = std::fs::read(&path).unwrap();
@@ -185,8 +185,7 @@ fn a_backup_of_the_first_release_is_still_readable() {
 }
 
 #[test]
-fn only_a_backup_with_scheduled_messages_has_format_2() {
-    assert_eq!(written().0[8..12], [0, 0, 0, 1]);
+fn format_2_keeps_due_times_and_ttls() {
     let due_ms = Some(1_900_000_000_000);
     let messages = [
         message(1),
@@ -198,7 +197,7 @@ fn only_a_backup_with_scheduled_messages_has_format_2() {
     let mut part = write::BackupWriter::begin(&path, begin()).unwrap();
     part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 6, outline: None })
         .unwrap();
-    messages.iter().for_each(|message| part.message(message).unwrap());
+    part.stateless_messages(2, &messages);
     part.end_queue().unwrap();
     part.finish().unwrap();
     let fixture = include_bytes!("../../fixtures/data-format-2.backup");
@@ -222,7 +221,7 @@ fn an_unfinished_backup_has_a_temporary_name_and_is_removed() {
     let mut part = write::BackupWriter::begin(&path, begin()).unwrap();
     part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 9, outline: None })
         .unwrap();
-    part.message(&message(1)).unwrap();
+    part.stateless_messages(1, &[message(1)]);
     assert_eq!(names(), ["b.part"]);
     let Err(Failure::Usage(text)) = write::BackupWriter::begin(&path, begin()) else {
         panic!("a concurrent backup must be refused")
@@ -263,14 +262,14 @@ fn queue_that_fails_during_its_turn_leaves_nothing_in_the_file() {
         let mut part = write::BackupWriter::begin(&path, begin()).unwrap();
         for kept in ["first", "second"] {
             part.queue(queue(kept)).unwrap();
-            part.message(&message(1)).unwrap();
+            part.stateless_messages(1, &[message(1)]);
             part.end_queue().unwrap();
             if fails {
                 // One queue fails before it has begun, and one after a frame was written.
                 part.leave_out(&name, &silence).unwrap();
                 part.queue(queue("lost")).unwrap();
-                part.message(&message(super::format::FRAME_TARGET_BYTES as u64)).unwrap();
-                part.message(&message(2)).unwrap();
+                part.stateless_messages(1, &[message(super::format::FRAME_TARGET_BYTES as u64)]);
+                part.stateless_messages(1, &[message(2)]);
                 part.leave_out(&name, &silence).unwrap();
             }
         }

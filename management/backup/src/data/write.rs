@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use bellwether_client::{QueryError, QueueName};
 use bellwether_management::operations::text::hex;
 use bellwether_protocol::saved::SavedPage;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::format::{
-    BackupMessage, Begin, End, Entry, FORMAT_BASIC, FORMAT_WITH_KEYS, FORMAT_WITH_STATE,
-    FRAME_TARGET_BYTES, MAGIC, QueueBegin, QueueEnd,
+    Begin, End, Entry, FORMAT_WITH_KEYS, FORMAT_WITH_STATE, FRAME_TARGET_BYTES, MAGIC, QueueBegin,
+    QueueEnd,
 };
 use super::unreadable::is_silence;
 use crate::Failure;
@@ -24,13 +24,12 @@ pub struct BackupWriter {
     file: BufWriter<File>,
     path: PathBuf,
     part: PathBuf,
-    buffer: BytesMut,
     /// The position in the file at which the unfinished queue begins.
     queue_start: Option<u64>,
     queue: QueueEnd,
     sha256: Sha256,
     end: End,
-    /// The oldest format that can hold the messages so far.
+    /// Raised by the first page of keys.
     format: u32,
     renamed: bool,
 }
@@ -62,24 +61,20 @@ impl BackupWriter {
             file: BufWriter::with_capacity(FRAME_TARGET_BYTES, file),
             path: path.to_owned(),
             part,
-            buffer: BytesMut::with_capacity(2 * FRAME_TARGET_BYTES),
             queue_start: None,
             queue: QueueEnd::default(),
             sha256: Sha256::new(),
             end: End::default(),
-            format: FORMAT_BASIC,
+            format: FORMAT_WITH_STATE,
             renamed: false,
         };
         written.put(&MAGIC)?;
-        written.put(&FORMAT_BASIC.to_be_bytes())?;
+        written.put(&FORMAT_WITH_STATE.to_be_bytes())?;
         written.entry(&Entry::Begin(begin))?;
         Ok(written)
     }
 
     pub fn queue(&mut self, queue: QueueBegin) -> Result<(), Failure> {
-        if queue.outline.is_some() {
-            self.format = self.format.max(FORMAT_WITH_STATE);
-        }
         let position = self.file.stream_position().map_err(|error| failed(&self.part, &error))?;
         self.queue_start = Some(position);
         self.entry(&Entry::Queue(queue))
@@ -98,26 +93,22 @@ impl BackupWriter {
         self.entry(&Entry::Keys(page))
     }
 
-    pub fn message(&mut self, message: &BackupMessage) -> Result<(), Failure> {
-        message.encode(&mut self.buffer);
-        self.format = self.format.max(message.format());
-        self.queue.messages += 1;
-        self.queue.bytes += message.size();
-        if self.buffer.len() >= FRAME_TARGET_BYTES { self.flush_messages() } else { Ok(()) }
-    }
-
-    fn flush_messages(&mut self) -> Result<(), Failure> {
-        if self.buffer.is_empty() {
-            return Ok(());
+    /// Writes a frame of messages and makes the file one of `format`, for tests of the reader.
+    #[cfg(test)]
+    pub fn stateless_messages(&mut self, format: u32, messages: &[super::format::BackupMessage]) {
+        let mut payload = bytes::BytesMut::new();
+        for message in messages {
+            message.encode(&mut payload);
+            self.queue.messages += 1;
+            self.queue.bytes += message.size();
         }
-        let payload: Bytes = self.buffer.split().freeze();
+        self.format = format;
         self.sha256.update(&payload);
-        self.entry(&Entry::Messages(Vec::new(), payload))
+        self.entry(&Entry::Messages(Vec::new(), payload.freeze())).unwrap();
     }
 
     /// Writes the current queue's trailer and returns its totals.
     pub fn end_queue(&mut self) -> Result<QueueEnd, Failure> {
-        self.flush_messages()?;
         let sha256 = hex(&self.sha256.finalize_reset());
         let queue = QueueEnd { sha256, ..std::mem::take(&mut self.queue) };
         self.queue_start = None;
@@ -137,7 +128,6 @@ impl BackupWriter {
             _ => return Err(Failure::NotDone(format!("queue {name}: {error}"))),
         };
         if let Some(start) = self.queue_start.take() {
-            self.buffer.clear();
             self.queue = QueueEnd::default();
             self.sha256 = Sha256::new();
             self.file.seek(SeekFrom::Start(start)).map_err(|error| failed(&self.part, &error))?;

@@ -77,18 +77,6 @@ impl AmqpJson {
         arguments.is_some_and(|settings| settings.deduplication().is_some())
     }
 
-    /// Whether there is a hash exchange, a delayed exchange, a delay queue, a grouped queue or a
-    /// stream.
-    pub fn has_extensions(&self) -> bool {
-        let is_special = |(name, queue): (&String, &DeclarationJson)| {
-            self.group_by(name).is_some()
-                || is_delayed(&queue.arguments)
-                || queue.arguments.get(QUEUE_TYPE_ARGUMENT).is_some_and(|it| it == STREAM_TYPE)
-        };
-        self.exchanges.keys().any(|name| self.type_of(name).is_some())
-            || self.queues.iter().any(is_special)
-    }
-
     pub fn is_empty(&self) -> bool {
         self.exchanges.is_empty() && self.queues.is_empty()
     }
@@ -102,7 +90,7 @@ impl AmqpJson {
         ];
         let differences = kinds.into_iter().flat_map(|(kind, wanted, found)| {
             wanted.iter().filter_map(move |(name, wanted)| {
-                let there = found.get(name).filter(|there| *there != wanted)?;
+                let there = found.get(name).filter(|there| !there.is_equivalent(wanted))?;
                 Some(format!("{kind} {name} has {there} here and {wanted} in the backup"))
             })
         });
@@ -119,7 +107,18 @@ fn restorable_queues<'de, D: Deserializer<'de>>(
 }
 
 impl DeclarationJson {
-    /// Releases up to 0.1.4 stored and ignored any values. No queue could be created with them now.
+    /// As in a redeclare, `x-ignore-priorities` is not compared. The Rust client adds it to a new
+    /// queue, so the same program may have declared one queue with it and one without.
+    fn is_equivalent(&self, other: &DeclarationJson) -> bool {
+        let compared = |declaration: &DeclarationJson| {
+            let mut arguments = declaration.arguments.clone();
+            arguments.remove("x-ignore-priorities");
+            (declaration.durable, arguments)
+        };
+        compared(self) == compared(other)
+    }
+
+    /// A backup may hold values that its cluster ignored. No queue could be created with them.
     fn drop_invalid_deduplication(&mut self) {
         let is_stream = self.arguments.get(QUEUE_TYPE_ARGUMENT).is_some_and(|it| it == STREAM_TYPE);
         let lacks_ttl =

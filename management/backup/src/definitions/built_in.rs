@@ -1,4 +1,4 @@
-//! Built-in exchanges in a backup. Release 0.1.4 let native clients declare them with another type,
+//! Built-in exchanges in a backup. A backup may hold one with another type,
 //! which brokers now refuse.
 
 use bellwether_admission::{built_in_exchange, is_retyped};

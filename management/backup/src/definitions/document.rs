@@ -24,38 +24,9 @@ use crate::Failure;
 use crate::data;
 use crate::users::Users;
 
-/// The base format, without users.
-pub const FORMAT: u32 = 1;
-/// Adds users, which an older version would silently skip.
-pub const FORMAT_WITH_USERS: u32 = 2;
-/// Adds exchange kinds, bindings and queue options that older versions do not support.
-pub const FORMAT_WITH_ROUTING: u32 = 3;
-/// Adds message TTLs and delivery limits, which an older version would silently drop.
-pub const FORMAT_WITH_LIMITS: u32 = 4;
-/// Adds queue length limits and dead-letter exchanges.
-pub const FORMAT_WITH_LENGTHS: u32 = 5;
-/// Adds message priorities and retry delays.
-pub const FORMAT_WITH_PRIORITIES: u32 = 6;
-/// Adds policies, and expiring and auto-delete queues.
-pub const FORMAT_WITH_POLICIES: u32 = 7;
-/// Adds AMQP declarations, and with them option values that only AMQP allows.
-pub const FORMAT_WITH_AMQP: u32 = 8;
-/// Adds the virtual host's options, and what users and policies keep from RabbitMQ.
-pub const FORMAT_WITH_ACCOUNTS: u32 = 9;
-/// Adds hash exchanges, delayed exchanges and grouped queues, which an older version would restore
-/// as ordinary ones.
-pub const FORMAT_WITH_EXTENSIONS: u32 = 10;
-/// Adds shovels and federation upstreams.
-pub const FORMAT_WITH_LINKS: u32 = 11;
-/// Adds imported links without an owner, and upstreams that default to their own virtual host.
-pub const FORMAT_WITH_LINK_TERMS: u32 = 12;
-/// Adds the replica counts and pins that operators have set.
-pub const FORMAT_WITH_PLACEMENTS: u32 = 13;
-/// The same release adds limits on virtual hosts and users, and operator policies.
-pub const FORMAT_WITH_TENANT_LIMITS: u32 = FORMAT_WITH_PLACEMENTS;
-/// The same release adds paused queues.
-pub const FORMAT_WITH_PAUSES: u32 = FORMAT_WITH_PLACEMENTS;
-pub const FORMAT_NEWEST: u32 = FORMAT_WITH_PLACEMENTS;
+/// The format that this build writes, and the newest that it reads. Each format only adds keys:
+/// see docs/reference/formats.md.
+pub const FORMAT: u32 = 13;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
 /// in `syntax.rs`.
@@ -148,7 +119,7 @@ impl Options {
         })
     }
 
-    /// These options as a redeclare compares them. Older versions list the default delivery limit
+    /// These options as a redeclare compares them. A backup may list the default delivery limit
     /// like a declared one.
     pub fn with_default_limit(&self) -> Options {
         let default = self.dead_letter_exchange.as_ref().map(|_| DEFAULT_DELIVERY_LIMIT);
@@ -163,29 +134,6 @@ impl Options {
             exchange: exchange.map_err(Failure::usage)?,
             routing_key: routing_key.map_err(Failure::usage)?,
         })
-    }
-}
-
-/// The oldest format that can represent `limits`.
-fn format_of_limits(limits: &LimitsJson) -> u32 {
-    let LimitsJson {
-        message_ttl_ms,
-        delivery_limit,
-        max_length,
-        max_bytes,
-        overflow: _,
-        max_priority,
-        retries,
-    } = limits;
-    if max_priority.is_some() || retries.is_some() {
-        return FORMAT_WITH_PRIORITIES;
-    }
-    if max_length.is_some() || max_bytes.is_some() {
-        return FORMAT_WITH_LENGTHS;
-    }
-    match message_ttl_ms.is_some() || delivery_limit.is_some() {
-        true => FORMAT_WITH_LIMITS,
-        false => FORMAT,
     }
 }
 
@@ -401,10 +349,10 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
         false => format!("not valid JSON: {error}"),
     };
     let Versioned { format } = serde_json::from_str(text).map_err(unreadable)?;
-    if format > FORMAT_NEWEST {
+    if format > FORMAT {
         return Err(format!(
             "the file has format {format}, but this version of Bellwether supports formats up to \
-             {FORMAT_NEWEST}: restore it with a newer version"
+             {FORMAT}: restore it with a newer version"
         ));
     }
     syntax::check_keys(text)?;
@@ -424,31 +372,4 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
         placement.check(queue)?;
     }
     Ok(wanted)
-}
-
-/// The oldest format that can represent these definitions.
-pub fn format_of(
-    exchanges: &BTreeMap<String, Exchange>,
-    bindings: &BTreeSet<BindingJson>,
-    queues: &BTreeMap<String, Options>,
-) -> u32 {
-    let known = |exchange: &Exchange| matches!(exchange, Exchange::Plain(kind) if kind == "direct" || kind == "fanout");
-    let is_plain = |bound: &BindingJson| bound.destination.is_none() && bound.arguments.is_empty();
-    let serves_all = |options: &Options| !options.single_active_consumer;
-    let of_limits = queues.values().map(|options| match options.dead_letter_exchange {
-        _ if options.expires_ms.is_some() || options.auto_delete => FORMAT_WITH_POLICIES,
-        Some(_) => FORMAT_WITH_LENGTHS.max(format_of_limits(&options.limits)),
-        None => format_of_limits(&options.limits),
-    });
-    let of_limits = of_limits.max();
-    if let Some(format) = of_limits.filter(|format| *format > FORMAT) {
-        return format;
-    }
-    let is_old = exchanges.values().all(known)
-        && bindings.iter().all(is_plain)
-        && queues.values().all(serves_all);
-    match is_old {
-        true => FORMAT,
-        false => FORMAT_WITH_ROUTING,
-    }
 }

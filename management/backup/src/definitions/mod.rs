@@ -27,11 +27,7 @@ use bellwether_client::Client;
 
 use crate::{Console, Failure, users};
 use amqp::AmqpJson;
-use document::{
-    BindingJson, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP, FORMAT_WITH_EXTENSIONS,
-    FORMAT_WITH_PAUSES, FORMAT_WITH_PLACEMENTS, FORMAT_WITH_POLICIES, FORMAT_WITH_TENANT_LIMITS,
-    FORMAT_WITH_USERS, Options, format_of,
-};
+use document::{BindingJson, Exchange, FORMAT, Options};
 pub use document::{Definitions, parse};
 pub use parameters::ParameterJson;
 use placements::{PlacementJson, Placements};
@@ -62,32 +58,16 @@ pub async fn save(
 ) -> Result<Definitions, Failure> {
     let mut found = read_cluster(client, console).await?;
     if let Some(parameters) = earlier {
-        if !parameters.is_empty() {
-            found.format = found.format.max(ParameterJson::format_of(&parameters));
-        }
         found.parameters = parameters;
     }
     found.placements = placements::read(client, found.queues.keys().cloned().collect()).await?;
     found.placements.retain(|name, it| *it != PlacementJson::unpinned(found.queues[name].replicas));
-    if !found.placements.is_empty() {
-        found.format = found.format.max(FORMAT_WITH_PLACEMENTS);
-    }
+
     found.paused = pauses::read(client).await?;
     found.paused.retain(|name| found.queues.contains_key(name));
-    if !found.paused.is_empty() {
-        found.format = found.format.max(FORMAT_WITH_PAUSES);
-    }
+
     if with_users {
-        let users = users::read(client).await?;
-        let is_extended = users.values().any(|user| user.is_extended());
-        let format = match is_extended {
-            _ if users.values().any(|user| !user.limits.is_empty()) => FORMAT_WITH_TENANT_LIMITS,
-            true if users.values().any(|user| !user.topics.is_empty()) => FORMAT_WITH_EXTENSIONS,
-            true => FORMAT_WITH_ACCOUNTS,
-            false => FORMAT_WITH_USERS,
-        };
-        found.users = Some(users::to_json(&users)?);
-        found.format = found.format.max(format);
+        found.users = Some(users::to_json(&users::read(client).await?)?);
     }
     let mut text = serde_json::to_vec_pretty(&found).map_err(Failure::not_done)?;
     text.push(b'\n');
@@ -171,17 +151,8 @@ async fn read_cluster(client: &Client, console: &dyn Console) -> Result<Definiti
     let amqp = AmqpJson::read(client).await?;
     let virtual_host_options = VirtualHostJson::read(client).await?;
     let parameters = ParameterJson::read(client, console).await?;
-    let has_details = policies.values().any(PolicyJson::has_details);
-    let format = match policies.is_empty() {
-        _ if !parameters.is_empty() => ParameterJson::format_of(&parameters),
-        _ if amqp.has_extensions() => FORMAT_WITH_EXTENSIONS,
-        _ if has_details || virtual_host_options.is_some() => FORMAT_WITH_ACCOUNTS,
-        _ if !amqp.is_empty() => FORMAT_WITH_AMQP,
-        true => format_of(&exchanges, &bindings, &queues),
-        false => FORMAT_WITH_POLICIES,
-    };
     Ok(Definitions {
-        format,
+        format: FORMAT,
         virtual_host: client.virtual_host().to_string(),
         virtual_host_options,
         exchanges,

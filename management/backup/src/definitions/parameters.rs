@@ -9,7 +9,6 @@ use bellwether_shovel::Uri;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::document::{FORMAT_WITH_LINK_TERMS, FORMAT_WITH_LINKS, FORMAT_WITH_TENANT_LIMITS};
 use crate::{Console, Failure};
 
 /// Its `Debug` form leaves out the value, which may hold passwords.
@@ -27,7 +26,7 @@ pub struct ParameterJson {
     /// See [`Parameter::is_confined`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confined: bool,
-    /// Without it, an upstream's URI without a virtual host means `/`, as in release 0.1.3.
+    /// Without it, an upstream's URI without a virtual host means `/`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uses_own_host: bool,
 }
@@ -47,15 +46,6 @@ impl ParameterJson {
         }
         all.extend(client.limit_parameters().await.map_err(Failure::not_done)?);
         all.iter().map(ParameterJson::of).collect()
-    }
-
-    /// The oldest format that can hold these parameters.
-    pub fn format_of(all: &[ParameterJson]) -> u32 {
-        if all.iter().any(ParameterJson::is_limit) {
-            return FORMAT_WITH_TENANT_LIMITS;
-        }
-        let has_terms = all.iter().any(|one| one.confined || one.uses_own_host);
-        if has_terms { FORMAT_WITH_LINK_TERMS } else { FORMAT_WITH_LINKS }
     }
 
     /// Whether it holds limits or an operator policy, and so starts no link.

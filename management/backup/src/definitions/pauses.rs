@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use bellwether_client::Client;
 use bellwether_client::admin::PauseError;
 use bellwether_client::stats::QueueQuery;
-use bellwether_client::{Client, ErrorCode, QueryError};
 
 use crate::Failure;
 
@@ -13,11 +13,7 @@ use crate::Failure;
 pub async fn read(client: &Client) -> Result<BTreeSet<String>, Failure> {
     let mut query = QueueQuery::default();
     query.virtual_host = Some(client.virtual_host().clone());
-    let queues = match client.queue_stats(&query).await {
-        // A broker without statistics has no paused queues either.
-        Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. }) => Vec::new(),
-        answer => answer?.items,
-    };
+    let queues = client.queue_stats(&query).await?.items;
     let paused = queues.iter().filter(|queue| queue.paused);
     Ok(paused.map(|queue| queue.summary.name.to_string()).collect())
 }

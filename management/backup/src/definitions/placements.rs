@@ -36,8 +36,7 @@ pub async fn read(client: &Client, queues: Vec<String>) -> Result<Placements, Fa
     while let Some((name, answer)) = answers.next().await {
         let placement = match answer {
             Err(PlaceError::NoSuchQueue { .. }) => continue,
-            // A cluster with such a broker has neither pins nor changed counts.
-            Err(PlaceError::Unsupported { .. }) => break,
+
             answer => answer?,
         };
         let pinned = if placement.pinned { placement.brokers } else { Vec::new() };
@@ -99,11 +98,9 @@ impl PlacementJson {
         }
         match client.place_queue(queue, change).await {
             Ok(_) => Ok(None),
-            Err(
-                PlaceError::Invalid { message }
-                | PlaceError::Unsupported { message }
-                | PlaceError::Refused { message, .. },
-            ) => Ok(Some(message)),
+            Err(PlaceError::Invalid { message } | PlaceError::Refused { message, .. }) => {
+                Ok(Some(message))
+            }
             Err(error) => Err(error.into()),
         }
     }

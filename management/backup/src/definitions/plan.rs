@@ -108,14 +108,12 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
     plan
 }
 
-/// A backup does not say whether its cluster ignored these arguments, as releases up to 0.1.4 did.
+/// A backup does not say whether these arguments were in effect in its cluster.
 fn announce_deduplication(plan: &mut Plan, wanted: &Definitions) {
     for (name, _) in &plan.queues {
         if wanted.amqp.deduplicates(name) && exchange_of_delay_queue(name).is_none() {
-            plan.remarks.push(format!(
-                "queue {name} has x-message-deduplication and will drop duplicates, even if a \
-                 release before 0.1.5 declared it and ignored that"
-            ));
+            plan.remarks
+                .push(format!("queue {name} has x-message-deduplication and will drop duplicates"));
         }
     }
 }

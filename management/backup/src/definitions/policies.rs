@@ -7,7 +7,6 @@ use bellwether_client::{
     Client, DeadLetters, ExchangeName, Policy, PolicyName, PolicyOptions, QueueLimits, RoutingKey,
 };
 use bellwether_coordinator::records::LimitsJson;
-use bellwether_management::operations::listings::policy_details;
 use bellwether_management::operations::option_text::policy_options;
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +37,8 @@ pub struct PolicyJson {
 impl PolicyJson {
     /// Reads the policies of the client's virtual host.
     pub async fn read(client: &Client) -> Result<BTreeMap<String, PolicyJson>, Failure> {
-        Ok(policy_details(client).await?.into_iter().map(PolicyJson::of).collect())
+        let policies = client.policy_details().await.map_err(Failure::not_done)?;
+        Ok(policies.into_iter().map(PolicyJson::of).collect())
     }
 
     pub fn of(details: impl Into<PolicyDetails>) -> (String, PolicyJson) {

@@ -29,7 +29,7 @@ pub async fn check(
         sort_by_dependency(&mut plan.settings, &found.settings, options.setting_rules);
     let steps = Steps::of(plan, wanted, client).await?;
     plan.remarks.extend(steps.warnings.iter().cloned());
-    let users = Vec::from_iter(plan.users.iter().filter_map(UserAction::step_to_check));
+    let users = Vec::from_iter(plan.users.iter().map(UserAction::step_to_check));
     let mut steps = Vec::from_iter(steps.restoring().chain(&users));
     checks.add_virtual_host(client.virtual_host(), &steps, present(found)?);
     if !may_declare && steps.iter().any(|step| is_declaration(step)) {
@@ -41,9 +41,7 @@ pub async fn check(
         ));
     }
     checks.ask_broker(client, &steps).await?;
-    if checks.is_incomplete {
-        options.console.warn_unchecked();
-    }
+
     checks.problems.extend(check_queue_limit(plan, found));
     for bound in &plan.bindings {
         checks.problems.extend(check_binding(bound, plan, wanted, found)?);

@@ -19,7 +19,7 @@ fn definitions() -> Definitions {
         arguments: ArgumentsJson::default(),
     };
     Definitions {
-        format: FORMAT,
+        format: 1,
         parameters: Vec::new(),
         virtual_host: "/".into(),
         exchanges: [("e".into(), Exchange::Plain("direct".into()))].into(),
@@ -137,20 +137,15 @@ fn a_backup_round_trips_and_a_newer_format_is_refused() {
     assert!(parse(b"[]").unwrap_err().contains("not a definitions backup"));
 }
 
-/// A backup uses a format that older versions refuse only if they would lose some of its content.
 #[test]
-fn only_a_queue_with_limits_needs_a_newer_format() {
+fn limits_of_a_queue_round_trip() {
     let mut definitions = definitions();
-    let format = |of: &Definitions| format_of(&of.exchanges, &of.bindings, &of.queues);
-    assert_eq!(format(&definitions), FORMAT);
     let options = definitions.queues.get_mut("q").unwrap();
     options.limits = QueueLimits { delivery_limit: Some(5), ..QueueLimits::default() }.into();
-    assert_eq!(format(&definitions), FORMAT_WITH_LIMITS);
-    let options = definitions.queues.get_mut("q").unwrap();
+
     options.limits.max_length = Some(10);
     options.limits.overflow = OverflowJson::RejectPublish;
     assert!(options.to_string().ends_with("max_length 10, overflow reject-publish"));
-    assert_eq!(format(&definitions), FORMAT_WITH_LENGTHS);
     let text = serde_json::to_vec(&definitions).unwrap();
     assert_eq!(parse(&text), Ok(definitions));
 }
@@ -191,7 +186,6 @@ fn exchanges_and_bindings_round_trip_and_alternates_are_created_first() {
         ]
     }"#;
     let wanted = parse(text.as_bytes()).unwrap();
-    assert_eq!(format_of(&wanted.exchanges, &wanted.bindings, &wanted.queues), 3);
     let again = serde_json::to_vec(&wanted).unwrap();
     assert_eq!(parse(&again), Ok(wanted.clone()));
     let nothing = Definitions { virtual_host: "/".into(), ..Definitions::default() };
@@ -263,6 +257,16 @@ fn amqp_declarations_need_no_alternate_and_conflict_only_with_other_amqp_declara
     other.amqp.queues.get_mut("instant").unwrap().durable = true;
     let text = conflict_message(&plan(&wanted, &other).differences);
     assert!(text.contains("queue instant has durable true"), "{text}");
+}
+
+#[test]
+fn queue_that_only_ignores_priorities_is_no_conflict() {
+    let wanted =
+        parse(include_bytes!("../../fixtures/definitions-format-10-delayed.json")).unwrap();
+    let mut found = wanted.clone();
+    let arguments = &mut found.amqp.queues.get_mut("orders").unwrap().arguments;
+    arguments.insert("x-ignore-priorities".to_owned(), true.into());
+    assert_eq!(plan(&wanted, &found), Plan::default());
 }
 
 #[test]
@@ -343,14 +347,13 @@ fn a_backup_with_imported_users_and_policies_is_read_and_written_back() {
     assert_eq!(PolicyJson::of(policy.details(name).unwrap()), (name.clone(), policy.clone()));
     assert_eq!(plan(&wanted, &wanted), Plan::default());
     let users = users::plan(wanted.users.as_ref().unwrap(), &BTreeMap::new()).unwrap();
-    assert_eq!(users.iter().filter_map(UserAction::step_to_check).count(), 3);
+    assert_eq!(users.len(), wanted.users.unwrap().len());
 }
 
 #[test]
 fn format_13_keeps_limits_and_operator_policies() {
     let file = include_bytes!("../../fixtures/definitions-format-13-limits.json");
     let wanted = parse(file).unwrap();
-    assert_eq!(super::ParameterJson::format_of(&wanted.parameters), wanted.format);
     assert_eq!(wanted.parameters.iter().filter(|one| one.is_limit()).count(), 2);
     let users = users::plan(wanted.users.as_ref().unwrap(), &BTreeMap::new()).unwrap();
     let [UserAction::Create(_, ann)] = &users[..] else { panic!("{users:?}") };
@@ -362,7 +365,6 @@ fn format_12_keeps_a_links_terms_and_format_11_keeps_its_meaning() {
     let new = parse(include_bytes!("../../fixtures/definitions-format-12.json")).unwrap();
     let old = parse(include_bytes!("../../fixtures/definitions-format-11.json")).unwrap();
     for (backup, has_terms) in [(new, true), (old, false)] {
-        assert_eq!(super::ParameterJson::format_of(&backup.parameters), backup.format);
         let put = backup.parameters[0].parameter().unwrap();
         assert_eq!((put.is_confined, put.uses_own_host), (has_terms, Some(has_terms)));
     }

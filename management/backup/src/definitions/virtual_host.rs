@@ -1,7 +1,7 @@
 //! The part of a definitions backup that describes the virtual host itself.
 
 use bellwether_client::Client;
-use bellwether_client::admin::{ManageError, Put, VirtualHostOptions};
+use bellwether_client::admin::{Put, VirtualHostOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
@@ -18,10 +18,8 @@ pub struct VirtualHostJson {
 impl VirtualHostJson {
     /// The options of the client's virtual host, or `None` if it has none.
     pub async fn read(client: &Client) -> Result<Option<VirtualHostJson>, Failure> {
-        let found = match client.find_virtual_host(client.virtual_host()).await {
-            Err(ManageError::Unsupported { .. }) => None,
-            found => found.map_err(Failure::not_done)?,
-        };
+        let found =
+            client.find_virtual_host(client.virtual_host()).await.map_err(Failure::not_done)?;
         let VirtualHostOptions { description, tags, default_queue_type, .. } =
             found.map(|host| host.options).unwrap_or_default();
         let json = VirtualHostJson { description, tags, default_queue_type };

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::Client;
-use bellwether_client::admin::{AccountUpdate, Credentials, Put, UserName, UserTag, limit};
+use bellwether_client::admin::{AccountUpdate, Put, UserName, limit};
 use bellwether_coordinator::users::{UserChange, UserRecord};
 use bellwether_definitions::steps::Step;
 use bellwether_definitions::{Kind, Object};
-use bellwether_management::operations::listings::{accounts, built_in_tags};
+use bellwether_management::operations::listings::accounts;
 use serde_json::Value;
 
 use crate::Failure;
@@ -28,7 +28,7 @@ pub enum UserAction {
 
 /// Reads all users of the cluster.
 pub async fn read(client: &Client) -> Result<BTreeMap<UserName, UserRecord>, Failure> {
-    let accounts = accounts(client, true).await?.into_iter();
+    let accounts = client.accounts(true).await?.into_iter();
     Ok(accounts.map(|account| (account.user.clone(), account.into())).collect())
 }
 
@@ -180,38 +180,24 @@ impl UserAction {
         Some(format!("user {name} has {} here than in the backup", what.join(", ")))
     }
 
-    /// Whether the action needs a broker newer than release 0.1.0.
-    fn is_extended(&self) -> bool {
-        match self {
-            UserAction::Create(_, wanted) | UserAction::GrantPermissions(_, wanted) => {
-                wanted.is_extended()
-            }
-            UserAction::Replace(_, there, wanted) => there.is_extended() || wanted.is_extended(),
-        }
-    }
-
-    /// For a user that release 0.1.0 cannot store: a step with which a broker can check it.
+    /// A step with which a broker can check the action.
     /// [`order`] has checked that an administrator remains.
-    pub fn step_to_check(&self) -> Option<Step> {
+    pub fn step_to_check(&self) -> Step {
         let (UserAction::Create(name, wanted)
         | UserAction::GrantPermissions(name, wanted)
         | UserAction::Replace(name, _, wanted)) = self;
         let mut update = update(name, wanted);
         update.force = true;
         update.limits = limit_changes(wanted, wanted);
-        let needs_check = self.is_extended() || !update.limits.is_empty();
         let object = Object::new(Kind::User, None, name);
-        needs_check.then(|| Step { object, operation: Put::Account(update).into() })
+        Step { object, operation: Put::Account(update).into() }
     }
 
     /// Applies the action. Every step is idempotent, so an interrupted restore can be rerun.
     pub async fn apply(&self, client: &Client) -> Result<(), Failure> {
         let (name, wanted) = match self {
             UserAction::Create(name, wanted) => {
-                match self.built_in(wanted) {
-                    Some((keys, tags)) => client.restore_user(name, keys, tags).await?,
-                    None => put_account(client, name, wanted).await?,
-                }
+                put_account(client, name, wanted).await?;
                 (name, wanted)
             }
             UserAction::GrantPermissions(name, wanted) => (name, wanted),
@@ -237,22 +223,10 @@ impl UserAction {
         }
         // The tags and the password come last: for the current user, they may end its right to
         // change users and close this connection.
-        let UserAction::Replace(_, there, _) = self else { return Ok(()) };
-        let Some((keys, tags)) = self.built_in(wanted) else {
-            return put_account(client, name, wanted).await;
-        };
-        if !has_same_tags(there, wanted) {
-            client.set_tags(name, tags, false).await?;
-        }
-        if there.secret != wanted.secret {
-            client.restore_password(name, keys).await?;
+        if matches!(self, UserAction::Replace(..)) {
+            put_account(client, name, wanted).await?;
         }
         Ok(())
-    }
-
-    /// The user's keys and tags, if the requests that every version knows can apply the action.
-    fn built_in(&self, wanted: &UserRecord) -> Option<(Credentials, Vec<UserTag>)> {
-        wanted.secret.scram.clone().zip(built_in_tags(&wanted.tags)).filter(|_| !self.is_extended())
     }
 
     /// Whether the action takes the administrator tag away.

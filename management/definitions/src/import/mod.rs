@@ -24,8 +24,6 @@ use crate::report::{Action, Change, Object, Report, bulleted};
 use crate::sessions::Session;
 use crate::steps::{Checks, Operation, Step};
 
-const TOO_OLD: &str = "the broker is too old to check the changes; upgrade all brokers";
-
 /// What to do about a user, permission, policy or virtual host that exists and differs. A queue or
 /// exchange that differs is never replaced, and refuses the import unless it is skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,8 +108,7 @@ impl Import {
         accounts.insert(0, vec![Vec::from_iter(naming)]);
         let Planner { report, importer, checks, .. } = planner;
         let exceeded = checks.exceeded(&checks.quotas(&client).await?);
-        let too_old = checks.is_incomplete.then(|| TOO_OLD.to_owned());
-        let problems = Vec::from_iter(checks.problems.into_iter().chain(too_old).chain(exceeded));
+        let problems = Vec::from_iter(checks.problems.into_iter().chain(exceeded));
         if !problems.is_empty() {
             return Err(Error::Refused(bulleted("nothing was imported:", &problems)));
         }

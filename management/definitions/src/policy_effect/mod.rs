@@ -34,7 +34,7 @@ pub enum ReadError {
 
 impl Situation {
     /// # Errors
-    /// The cluster did not answer, or is too old to.
+    /// The cluster did not answer.
     pub async fn read(client: &Client) -> Result<Situation, ReadError> {
         let mut rules = Vec::new();
         for details in client.policy_details().await? {

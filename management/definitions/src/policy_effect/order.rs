@@ -5,12 +5,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use bellwether_client::admin::{Component, ExchangeSummary, ManageError, Put};
+use bellwether_client::Client;
+use bellwether_client::admin::{Component, ExchangeSummary, Put};
 use bellwether_client::stats::QueueStats;
-use bellwether_client::{Client, ErrorCode, QueryError};
 use serde_json::Value;
 
-use super::{DropLimits, ReadError, Rule, Situation, winner, with_rule};
+use super::{DropLimits, Rule, Situation, winner, with_rule};
 use crate::report::Note;
 use crate::steps::{Operation, Step};
 use crate::{Error, Invalid, parameter};
@@ -89,15 +89,8 @@ pub async fn safe_order(
     }
     // An exception precedes the general policy, also for exchanges and for the queues to come.
     pending.sort_by(|(one, _), (other, _)| one.rank().cmp(&other.rank()));
-    let situation = match Situation::read(client).await {
-        Ok(situation) => situation,
-        // Such a broker takes only a restore, which replaces no policy. The rank is then safe.
-        Err(
-            ReadError::Query(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. })
-            | ReadError::Manage(ManageError::Refused { code: ErrorCode::UnsupportedVersion, .. }),
-        ) => Situation { rules: Vec::new(), queues: Vec::new() },
-        Err(error) => return Err(Error::Unreadable(error.to_string())),
-    };
+    let situation =
+        Situation::read(client).await.map_err(|it| Error::Unreadable(it.to_string()))?;
     let mut exchanges = Vec::new();
     if situation.rules.iter().any(|it| it.sets_alternate_exchange() || !it.upstreams.is_empty()) {
         exchanges = client.exchanges().await.map_err(|it| Error::Unreadable(it.to_string()))?;

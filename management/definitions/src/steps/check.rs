@@ -18,8 +18,7 @@ use crate::cluster::Error;
 pub struct Checks {
     /// Each is a reason to apply nothing.
     pub problems: Vec<String>,
-    /// Whether a broker was too old to judge a step.
-    pub is_incomplete: bool,
+
     new_exchanges: usize,
     new_queues: usize,
     new_bindings: usize,
@@ -55,7 +54,9 @@ impl Checks {
                     Ok(DryRunAnswer::Refused(why)) | Err(Error::Refused(why)) => {
                         self.problems.push(format!("{}: {why}", step.object));
                     }
-                    Ok(_) => self.is_incomplete = true,
+                    Ok(_) => {
+                        self.problems.push(format!("{}: the broker cannot check it", step.object))
+                    }
                     Err(error) => return Err(error),
                 }
             }

@@ -22,7 +22,7 @@ pub struct Step {
 
 pub enum Operation {
     Put(Put),
-    /// A policy without details, which the brokers of every release accept.
+    /// A policy with native options only.
     SetPolicy(Policy),
     Exchange {
         name: ExchangeName,

@@ -82,7 +82,7 @@ impl Lineage {
         let number = match find_header(headers, SOURCE_COPY_HEADER) {
             Some(HeaderValue::Text(text)) => self.number_in(&text)?,
             Some(_) => return None,
-            // Release 0.1.5 copied only into a stream without other messages.
+            // Copies without this header are only in a stream that has no other messages.
             None => message.offset(),
         };
         Some(Mark {

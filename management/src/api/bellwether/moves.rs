@@ -139,7 +139,7 @@ async fn run(
 ) -> Result<Json<Report>, ApiError> {
     let choice = order.choice()?;
     if let Some(Choice { basis, .. }) = &choice {
-        // A leader before 0.1.5 would ignore the basis of the move, but refuses this request.
+        // Refuses an outdated basis before any message has moved.
         let offsets = order.offsets.as_deref().unwrap_or_default();
         from_leader(source, client.count_removable(source, *basis, offsets)).await?;
     }

@@ -71,10 +71,16 @@ async fn show(caller: Caller, path: Segments) -> Answer {
 
 async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
     let Declaration { partitions, max_age_seconds, max_bytes, replicas } = parse(&body)?;
-    let options = StreamOptions::default();
-    let options = max_age_seconds.map_or(options, |age| options.max_age(Duration::from_secs(age)));
-    let options = max_bytes.map_or(options, |bytes| options.max_bytes(bytes));
-    let options = replicas.map_or(options, |replicas| options.replicas(replicas));
+    let mut options = StreamOptions::default();
+    if let Some(seconds) = max_age_seconds {
+        options = options.max_age(Duration::from_secs(seconds));
+    }
+    if let Some(bytes) = max_bytes {
+        options = options.max_bytes(bytes);
+    }
+    if let Some(replicas) = replicas {
+        options = options.replicas(replicas);
+    }
     let client = scope::client(&caller, &path).await?;
     client.declare_partitioned_stream(path.get("name"), partitions, options).await?;
     Ok(StatusCode::NO_CONTENT)

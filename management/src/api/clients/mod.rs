@@ -114,9 +114,7 @@ async fn publishers(caller: Caller, path: Segments, listing: Listing) -> Written
     let mut query = query(&caller, &path, &listing, &window).await?;
     query.connection = None;
     query.publishes_to = Some(client.queue_condition(path.get("name")).await?.queue.id);
-    let mut page = client.connections(&query).await?;
-    // An older broker, which counts no bytes, lists all of its connections.
-    page.items.retain(|one| one.byte_rates.is_some());
+    let page = client.connections(&query).await?;
     listing.gathered(&window, page, connection)
 }
 

@@ -1,11 +1,9 @@
 //! Applies the recovery rule ([`judge`]) to the evidence that a client has gathered from the
 //! replicas.
 
-mod older_brokers;
-
 use bellwether_client::BrokerId;
-use bellwether_client::admin::{Member, ReplicaDetail, ReplicaRole};
-use bellwether_coordinator::records::QueueState;
+use bellwether_client::admin::{Epoch, Member, QueueCondition, ReplicaDetail, ReplicaRole};
+use bellwether_coordinator::records::{Committed, QueueState};
 use bellwether_coordinator::recovery::{Answer, Candidate, Clearance, Evidence, Verdict, judge};
 
 use super::facts::{Facts, ReplicaHost, ReplicaReport};
@@ -15,7 +13,7 @@ pub fn verdict_with(facts: &Facts, held: impl Fn(&ReplicaDetail) -> u64) -> Verd
     let state = state_of(facts);
     let mut evidence = match &state {
         Some(state) => Evidence::new(state, |_| Answer::Silent),
-        None => older_brokers::evidence(&facts.condition),
+        None => evidence_of_condition(&facts.condition),
     };
     // An operator may also elect a replica that the state no longer lists.
     let answers = facts.hosts.iter().map(|host| (host.broker, answer(facts, host, &held)));
@@ -32,16 +30,13 @@ pub fn verdict(facts: &Facts) -> Verdict {
 pub fn successor(facts: &Facts, verdict: &Verdict) -> Option<BrokerId> {
     let may_lead = |candidate: &&Candidate| {
         let member = candidate.member;
-        let (Some(copy), Some(host)) = (facts.usable(member), facts.host(member.broker)) else {
+        let (Some(_), Some(host)) = (facts.usable(member), facts.host(member.broker)) else {
             return false;
         };
         // The replica may not have received the answer that the facts already show.
         let is_compared =
             candidate.clearance == Ok(Clearance::Compared) && !candidate.loss.is_short();
-        let campaigns = match &host.evidence {
-            Some(evidence) => !evidence.is_waiting || is_compared,
-            None => older_brokers::campaigns(copy, is_compared),
-        };
+        let campaigns = host.evidence.as_ref().is_some_and(|it| !it.is_waiting || is_compared);
         let is_complete = candidate.clearance == Ok(Clearance::Complete)
             && facts.condition.queue.replicas.contains(&member.broker);
         is_complete || campaigns && facts.in_sync(member)
@@ -75,6 +70,26 @@ fn state_of(facts: &Facts) -> Option<QueueState> {
     current.find_map(|(_, document)| QueueState::parse(document).ok())
 }
 
+/// The part of the evidence that `condition` shows, if no replica has read the current state.
+fn evidence_of_condition(condition: &QueueCondition) -> Evidence<'_> {
+    let committed = condition.committed.map(|note| Committed {
+        end: note.end,
+        enqueued: note.enqueued,
+        settled: note.settled,
+        at_ms: note.at_ms,
+        term: note.term,
+        content: None,
+    });
+    Evidence {
+        isr: &condition.isr,
+        committed,
+        // A complete replica elects itself at once, so no operator has to judge it.
+        shutdown: None,
+        forced_epoch: condition.taint.as_ref().map_or(Epoch(0), |taint| taint.epoch),
+        answers: Vec::new(),
+    }
+}
+
 fn answer(facts: &Facts, host: &ReplicaHost, held: impl Fn(&ReplicaDetail) -> u64) -> Answer {
     let copy = match &host.report {
         ReplicaReport::Replica(copy) => copy,
@@ -82,11 +97,9 @@ fn answer(facts: &Facts, host: &ReplicaHost, held: impl Fn(&ReplicaDetail) -> u6
         ReplicaReport::Down if is_retired(facts, host.broker) => return Answer::Gone,
         ReplicaReport::NoResponse(_) | ReplicaReport::Down => return Answer::Silent,
     };
-    let reported = match &host.evidence {
-        _ if copy.role == ReplicaRole::Stopped => None,
-        Some(evidence) => evidence.log,
-        None => Some(older_brokers::reported(copy)),
-    };
+    // A replica without evidence may hold anything, so no loss counts as known beside it (G21).
+    let evidence = host.evidence.as_ref().filter(|_| copy.role != ReplicaRole::Stopped);
+    let reported = evidence.and_then(|evidence| evidence.log);
     let Some(mut log) = reported else { return Answer::Unread(copy.member) };
     if copy.counted {
         log.messages = log.messages.min(held(copy));

@@ -7,7 +7,7 @@ use crate::wire::wire_enum;
 
 const AMQP10_NAME: &str = "AMQP 1-0";
 
-/// Marks the rows of the stream protocol, whose variant release 0.1.4 could not decode.
+/// Marks the rows of the stream protocol, which has no variant on the wire.
 const STREAM_VERSION: &str = "stream";
 
 /// The protocol of a client connection.
@@ -44,7 +44,7 @@ impl ClientProtocol {
         if version == Some(STREAM_VERSION) { ClientProtocol::Stream } else { self }
     }
 
-    /// AMQP 1.0 has no variant, because release 0.1.3 could not decode one.
+    /// AMQP 1.0 has no variant.
     fn name_in(self, version: Option<&str>) -> &'static str {
         if self == ClientProtocol::Amqp && version.is_some() { AMQP10_NAME } else { self.name() }
     }
@@ -103,7 +103,7 @@ record! {
         published: Option<Meter>,
         /// Messages sent to the client, including pulls and redeliveries; `None` if unknown.
         delivered: Option<Meter>,
-        /// The protocol if it is one that release 0.1.2 cannot decode.
+        /// The protocol if it is one that was added to the wire format later.
         newer_protocol: Option<ClientProtocol>,
         /// The version of MQTT or STOMP, such as `3.1.1`; `1.0` for that version of AMQP; or `stream`.
         protocol_version: Option<String>,
@@ -261,7 +261,7 @@ record! {
     added {
         /// The name that the client gave its connection.
         client_name: Option<String>,
-        /// The protocol if it is one that release 0.1.2 cannot decode.
+        /// The protocol if it is one that was added to the wire format later.
         newer_protocol: Option<ClientProtocol>,
         /// `1.0` for that version of AMQP, or `stream`.
         protocol_version: Option<String>,

@@ -22,7 +22,7 @@ record! {
         /// The queues whose `min_isr` is below the requested one, until enough replicas are in
         /// sync. Empty in an answer about one queue.
         lowered_min_isr: AffectedQueues,
-        /// The first built-in exchanges that an older release has stored with another type. Empty
+        /// The first built-in exchanges that are stored with another type. Empty
         /// in an answer about one queue.
         retyped_exchanges: Vec<(VirtualHost, ExchangeName)>,
         /// What brokers could not import from their definitions files when they started. Empty in

@@ -99,7 +99,7 @@ pub const HISTORY_STEP_MS: u64 = 5_000;
 /// The maximum number of points in a history: ten minutes.
 pub const HISTORY_POINTS_MAX: usize = 120;
 
-/// A request for statistics. Older brokers reject these.
+/// A request for statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StatsRequest {
     /// Lists queues.

@@ -32,7 +32,7 @@ record! {
         churn: Churn,
         /// The live and the expected brokers, sorted by id.
         brokers: Vec<BrokerStats>,
-        /// Brokers whose part is missing because they are dead, silent or too old.
+        /// Brokers whose part is missing because they are dead or silent.
         unanswered: Vec<BrokerId>,
     }
     added {
@@ -258,7 +258,7 @@ record! {
     added {
         /// Its part of [`Overview::exchanges`], in all virtual hosts. Only brokers receive it.
         exchanges: Vec<ExchangeStats>,
-        /// Its ZooKeeper session. `None` if it uses no ZooKeeper, or is too old to report it.
+        /// Its ZooKeeper session. `None` if it uses no ZooKeeper.
         zookeeper: Option<CoordinatorSession>,
         /// Its asynchronous tasks.
         tasks: Option<u64>,

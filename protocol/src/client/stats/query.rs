@@ -150,9 +150,9 @@ pub enum ClientSort {
     Unacked,
     /// A consumer's queue.
     Queue,
-    /// The publish rate of a connection or channel. Brokers before 0.1.2 reject it.
+    /// The publish rate of a connection or channel.
     PublishRate,
-    /// The delivery rate of a connection or channel. Brokers before 0.1.2 reject it.
+    /// The delivery rate of a connection or channel.
     DeliverRate,
 }
 
@@ -172,7 +172,7 @@ pub struct Page<T> {
     pub total: u64,
     /// The rows that pass every filter, on all pages.
     pub filtered: u64,
-    /// Brokers whose part is missing because they are dead, silent or too old.
+    /// Brokers whose part is missing because they are dead or silent.
     pub unanswered: Vec<BrokerId>,
 }
 

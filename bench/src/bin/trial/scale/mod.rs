@@ -153,7 +153,7 @@ impl Trial {
         self.cluster.brokers().iter().map(|broker| broker.cpu_time()).sum()
     }
 
-    /// The seconds and the rounds that all brokers have spent planning. Release 0.1.0 reports none.
+    /// The seconds and the rounds that all brokers have spent planning.
     async fn planning(&mut self) -> Result<(f64, f64)> {
         let (mut seconds, mut rounds) = (0.0, 0.0);
         for broker in self.cluster.brokers() {
