@@ -23,10 +23,8 @@ if ! command -v cargo >/dev/null; then
     exit 1
 fi
 
-# Release 0.1.7.
-previous_release=d6491e24
-# The latest release whose metadata format is older than the present one.
-older_format_release=575a0a27
+# Release 0.1.8.
+previous_release=96005856
 
 # The short tier runs every test of these crates, and the named tests of the simulator and of
 # integration-tests. --all leaves them out of its second part.
@@ -119,15 +117,10 @@ contract_on_zookeeper_3_9() {
 }
 
 upgrade_from_previous_release() {
-    local old refusal=earlier_version_refuses_to_start finalize=upgrade_is_finalized_under_load
-    old="$(integration-tests/upgrade.sh --from "$older_format_release" --build-only | tail -n 1)" || return
-    BELLWETHER_OLD_BIN="$old" run_lane all --include-ignored "$refusal" "$finalize" || return
+    local old
     old="$(integration-tests/upgrade.sh --from "$previous_release" --build-only | tail -n 1)" || return
     BELLWETHER_OLD_BIN="$old" run_lane all --include-ignored guarantees::upgrade:: \
-        --skip "$refusal" --skip "$finalize" \
-        amqp::outdated_brokers::upgraded_broker \
-        mqtt::large_messages::largest_message_from_before \
-        mqtt::backlogs::upgrade
+        mqtt::backlogs::rolling_upgrade
 }
 
 light=(--locked --profile light --no-default-features)

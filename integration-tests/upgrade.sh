@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# A rolling upgrade from an earlier version to this one, broker by broker, and back again: under load, with TLS on every port, with logins.
+# A rolling upgrade from the previous release to this version, broker by broker, and back again: under load, with TLS on every port, with logins.
 # To be run before a release, from the one before. Try:
 #
-#   integration-tests/upgrade.sh --from 9d8518f
+#   integration-tests/upgrade.sh --from 96005856
 #   integration-tests/upgrade.sh --binary /usr/bin/bellwether
 #
 # --from REV     builds the earlier version from this revision, once: the binary is kept in target/upgrade, by its commit
@@ -64,15 +64,7 @@ fi
 [ -x "$binary" ] || { echo "upgrade.sh: $binary is not a program" >&2; exit 2; }
 [ "$build_only" = no ] || { realpath "$binary"; exit 0; }
 
-selection=(--include-ignored guarantees::upgrade::)
-if [[ "$("$binary" serve --help)" != *amqp* ]]; then
-    echo "Skipping the AMQP test: the earlier version has no AMQP port"
-    selection+=(--skip amqp_clients)
-fi
-if [[ "$("$binary" publish --help)" != *--delay* ]]; then
-    echo "Skipping the transfer test: the earlier version has no delayed exchanges"
-    selection+=(--skip pending_transfers)
-fi
+selection=(--include-ignored guarantees::upgrade:: mqtt::backlogs::rolling_upgrade)
 
 echo "Building this version"
 cargo build --quiet --release --locked --manifest-path "$root/Cargo.toml" -p bellwether-cli

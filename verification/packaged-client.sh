@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 target="${CARGO_TARGET_DIR:-$PWD/target}"
 binary="${BELLWETHER_BIN:-$target/release/bellwether}"
-crates=(bellwether-protocol bellwether-tls bellwether-net bellwether-client)
+crates=(bellwether-protocol bellwether-tls bellwether-net bellwether-text bellwether-client)
 work="$(mktemp -d)"
 cluster=
 clean_up() {

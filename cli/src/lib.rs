@@ -24,7 +24,6 @@ mod secrets;
 mod serve;
 mod signals;
 mod suggestions;
-mod text_file;
 mod values;
 mod warnings;
 

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 
 use bellwether_net::split_login;
 use percent_encoding::percent_decode_str;
@@ -12,7 +11,6 @@ use crate::{Client, ClientBuilder, ConnectError, TlsOptions};
 
 const DEFAULT_BROKERS: &str = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402";
 const DEFAULT_PORT: u16 = 7400;
-const SECRET_FILE_BYTES_MAX: u64 = 128 * 1024;
 
 const TLS_PARAMETERS: [&str; 5] = ["tls-ca", "tls-crl", "tls-cert", "tls-key", "tls-server-name"];
 const LOGIN_PARAMETERS: [&str; 4] = ["password-file", "token-file", "external", "send-password"];
@@ -273,8 +271,8 @@ fn with_port(host: &str) -> Result<String, ConnectError> {
 }
 
 fn first_line(file: &str) -> io::Result<String> {
-    let text = io::read_to_string(File::open(file)?.take(SECRET_FILE_BYTES_MAX))?;
-    Ok(text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().to_owned())
+    let text = bellwether_text::read_file(file)?;
+    Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
 fn invalid(message: impl Into<String>) -> ConnectError {

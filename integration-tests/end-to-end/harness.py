@@ -168,14 +168,18 @@ class Broker:
 
 
 class Cluster:
-    """A running `bellwether dev`. It restarts a killed broker on the same ports."""
+    """A running `bellwether dev`. It restarts a killed broker on the same ports.
 
-    def __init__(self, brokers: int = 3) -> None:
+    `data` is a data directory to use in place of a temporary one.
+    """
+
+    def __init__(self, brokers: int = 3, data: Path | None = None) -> None:
         self._directory = tempfile.TemporaryDirectory()
         self.path = Path(self._directory.name)
         self._output = self.path / "dev.out"
         command = [binary(), "dev", "--json", "--brokers", str(brokers), *FREE_PORTS]
-        command += ["--data", str(self.path / "data")]
+        self._data = data or self.path / "data"
+        command += ["--data", str(self._data)]
         with self._output.open("w") as output, (self.path / "dev.err").open("w") as errors:
             self._process = subprocess.Popen(command, stdout=output, stderr=errors, text=True)
         try:
@@ -218,7 +222,8 @@ class Cluster:
 
     def close(self) -> None:
         stop(self._process)
-        keep_logs(self.path, [self.path / "dev.err", *self.path.glob("data/**/*.log")])
+        keep_logs(self.path, [self.path / "dev.err"])
+        keep_logs(self._data.parent, self._data.glob("**/*.log"))
         self._directory.cleanup()
 
 

@@ -120,8 +120,13 @@ class MqttClient:
         if error := self.paho.loop(seconds):
             raise ConnectionError(f"the MQTT connection ended: {self._end_reason or repr(error)}")
 
-    def close(self) -> None:
-        self.paho.disconnect()
+    def close(self, session_expiry: int | None = None) -> None:
+        """`session_expiry` replaces the seconds for which a persistent session is kept."""
+        properties = None
+        if session_expiry is not None:
+            properties = Properties(PacketTypes.DISCONNECT)
+            properties.SessionExpiryInterval = session_expiry
+        self.paho.disconnect(properties=properties)
 
     def _on_connack(
         self, flags: ConnectFlags, reason: ReasonCode, properties: Properties | None

@@ -2,7 +2,8 @@
 # Runs the tests of the HTTP API and the web UI against $BELLWETHER_BIN (default: the release
 # build). Arguments go to unittest: a module such as test_sessions, or -k PATTERN.
 # `--topologies --minutes 10` checks random topologies with new seeds instead, and `--ageing`
-# looks for resources that keep rising.
+# looks for resources that keep rising. `--record-release` writes the fixture of what the binary
+# stores, for test_releases.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -42,6 +43,7 @@ fi
 
 [ "${1:-}" != --topologies ] || exec python3 -m topologies "${@:2}"
 [ "${1:-}" != --ageing ] || exec python3 -m ageing "${@:2}"
+[ "${1:-}" != --record-release ] || exec python3 -m releases
 
 # Under ./test.sh, the runner also reports times and failures. A module that hangs is interrupted,
 # and its traceback shows where.
@@ -70,7 +72,7 @@ export -f run_tests run_module
 # The longest modules start first, so that none of them runs alone at the end.
 longest=(test_ageing test_tenant_storage test_message_loss test_backups test_rules
     test_web_ui_cluster test_churn test_web_ui test_topologies test_sign_in test_failover_page
-    test_links test_backups_with_links test_stream_migration test_full_tenants)
+    test_links test_backups_with_links test_stream_migration test_full_tenants test_releases)
 modules() {
     printf '%s.py\n' "${longest[@]}"
     printf '%s\n' test_*.py

@@ -18,6 +18,7 @@ class Server:
     and one port for each name in `listeners`: "mqtt" stands for `--mqtt-listen`. `admin` is the
     default user's name and password, and `config` is the text of a config file. `tls` creates
     a CA and the broker's certificate in `path`, which is also the broker's working directory.
+    `data` is a data directory to use in place of a new one in `path`.
     """
 
     def __init__(
@@ -29,6 +30,7 @@ class Server:
         tls: bool = False,
         config: str = "",
         env: Mapping[str, str] | None = None,
+        data: Path = Path("data"),
     ) -> None:
         self._cleanup = ExitStack()
         self.path = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory()))
@@ -37,7 +39,7 @@ class Server:
         self.ca = self.path / "ca.crt"
         self.client_flags: list[str] = []
         self._env = {**os.environ, **(env or {})}
-        self._flags = ["--data=data", "--prepare-bytes=0", "--exit-with-stdin", *flags]
+        self._flags = [f"--data={data}", "--prepare-bytes=0", "--exit-with-stdin", *flags]
         self._flags += ["--standalone" if broker_id is None else f"--id={broker_id}"]
         names = ("http", "amqp" if broker_id is None else "peer", *listeners)
         self._flags += ["--listen=127.0.0.1:0", *(f"--{name}-listen=127.0.0.1:0" for name in names)]

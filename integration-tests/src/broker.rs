@@ -36,13 +36,13 @@ pub struct BrokerOptions {
     pub wrong_clock: bool,
     /// Whether outgoing connections go through the proxies of a [`Network`].
     pub detours: bool,
-    /// Whether it listens for AMQP clients. Release 0.1.0 does not know the flag.
+    /// Whether it listens for AMQP clients.
     pub amqp: bool,
-    /// Whether it listens for MQTT, STOMP and WebSocket clients. Releases before 0.1.3 cannot.
+    /// Whether it listens for MQTT, STOMP and WebSocket clients.
     pub mqtt_and_stomp: bool,
-    /// Whether it serves the stream protocol. Releases before 0.1.5 cannot.
+    /// Whether it serves the stream protocol.
     pub stream: bool,
-    /// Whether it serves the management API. Release 0.1.0 does not know the flag.
+    /// Whether it serves the management API.
     pub http: bool,
     /// Whether it prepares journal segments, as `serve` does by default. That writes 640 MiB.
     pub prepare_segments: bool,
@@ -52,7 +52,7 @@ pub struct BrokerOptions {
     pub control_group: Option<PathBuf>,
     /// Extra arguments for `serve`. `{id}` is replaced by the broker's id.
     pub arguments: Vec<String>,
-    /// Settings as environment variables. Unlike flags, an older release ignores unknown ones.
+    /// Settings as environment variables. Unlike a flag, an unknown one does not stop a broker.
     pub environment: Vec<(&'static str, &'static str)>,
     /// The log filter, as in `RUST_LOG`. The variable `BROKER_LOG` overrides the default.
     pub log: String,
@@ -292,7 +292,6 @@ impl Broker {
             .env_remove("BELLWETHER_BIN")
             .env_remove("BELLWETHER_OLD_BIN");
         if !self.options.prepare_segments {
-            // Release 0.1.0 ignores the variable, but would refuse the flag.
             command.env("BELLWETHER_PREPARE_BYTES", "0");
         }
         if self.options.amqp {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::Read as _;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,8 +12,6 @@ use serde::{Deserialize, Deserializer};
 use zeroize::Zeroizing;
 
 use crate::ProviderKind;
-
-const SECRET_FILE_BYTES_MAX: u64 = 4_096;
 
 /// The providers' sections of a configuration file.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
@@ -183,11 +180,10 @@ pub(crate) fn secret(
         (Some(value), None) => value.clone(),
         (None, Some(file)) => {
             let file = path(file, directory);
-            let mut text = Zeroizing::new(String::new());
-            std::fs::File::open(&file)
-                .and_then(|file| file.take(SECRET_FILE_BYTES_MAX).read_to_string(&mut text))
+            let text = bellwether_text::read_file(&file)
+                .map(Zeroizing::new)
                 .map_err(|error| format!("cannot read {key}-file {}: {error}", file.display()))?;
-            let line = text.trim_start_matches('\u{feff}').split(['\r', '\n']).next();
+            let line = text.split(['\r', '\n']).next();
             Secret(line.unwrap_or_default().to_owned().into())
         }
     };

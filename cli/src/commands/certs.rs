@@ -14,7 +14,6 @@ use uuid::Uuid;
 
 use crate::escape::escaped;
 use crate::outcome::Failure;
-use crate::text_file;
 
 /// Validity of the CA. It is long because replacing a CA means updating every broker and client.
 pub(super) const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -138,7 +137,7 @@ impl CertDir<'_> {
         let texts: Vec<String> = certificates
             .iter()
             .map(|path| {
-                text_file::read(path)
+                bellwether_text::read_file(path)
                     .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
             })
             .collect::<Result<_, _>>()?;
@@ -188,7 +187,7 @@ impl CertDir<'_> {
 
     fn read(&self, name: &str) -> Result<String, Failure> {
         let path = self.path(name);
-        std::fs::read_to_string(&path).map_err(|error| match error.kind() {
+        bellwether_text::read_file(&path).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => Failure::usage(format!(
                 "{} does not exist: create a CA first with `bellwether certs ca {}`",
                 path.display(),

@@ -1,7 +1,7 @@
 //! Login flags and password input. Passwords come from a file, the environment, standard input or a
 //! prompt, and never from an argument, which other users of the machine can read.
 
-use std::io::{IsTerminal as _, Read as _};
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use bellwether_client::admin::{Password, UserName};
@@ -11,9 +11,6 @@ use crate::outcome::Failure;
 
 /// The environment variable that supplies the password when no file is given.
 const PASSWORD_VARIABLE: &str = "BELLWETHER_PASSWORD";
-
-/// Maximum number of bytes read from a password file or standard input.
-const PASSWORD_FILE_BYTES_MAX: u64 = 4_096;
 
 /// Login flags.
 #[derive(Args, Clone, Debug, Default)]
@@ -144,14 +141,11 @@ pub fn read(file: &Path) -> Result<String, Failure> {
     let cannot = |error: std::io::Error| {
         Failure::usage(format!("cannot read a password from {shown}: {error}"))
     };
-    let mut text = String::new();
-    let read = match file == Path::new("-") {
-        true => std::io::stdin().lock().take(PASSWORD_FILE_BYTES_MAX).read_to_string(&mut text),
-        false => std::fs::File::open(file)
-            .and_then(|file| file.take(PASSWORD_FILE_BYTES_MAX).read_to_string(&mut text)),
+    let text = match file == Path::new("-") {
+        true => bellwether_text::read(std::io::stdin()),
+        false => bellwether_text::read_file(file),
     };
-    read.map_err(cannot)?;
-    match text.trim_start_matches('\u{feff}').split(['\r', '\n']).next() {
+    match text.map_err(cannot)?.split(['\r', '\n']).next() {
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
         _ => Err(Failure::usage(format!("there is no password in the first line of {shown}"))),
     }
@@ -174,6 +168,10 @@ mod tests {
             std::fs::write(&file, text).unwrap();
             assert_eq!(read(&file).unwrap(), password);
         }
+        std::fs::write(&file, b"\xff\xfep\0w\0\r\0\n\0").unwrap();
+        assert_eq!(read(&file).unwrap(), "pw");
+        std::fs::write(&file, b"p\0w\0").unwrap();
+        assert!(matches!(read(&file), Err(Failure::Usage(reason)) if reason.contains("UTF-8")));
         for empty in ["", "\npencil"] {
             std::fs::write(&file, empty).unwrap();
             assert!(

@@ -1,6 +1,5 @@
 //! Logging in with an OAuth 2 access token, from a file or the environment.
 
-use std::io::{self, Read};
 use std::path::Path;
 
 use bellwether_client::ClientBuilder;
@@ -45,16 +44,15 @@ pub(super) fn read(file: &Path) -> Result<String, String> {
     if shown.len() > 100 && is_token(&shown) {
         return Err(format!("--token-file takes a file; put the token itself in {TOKEN_VARIABLE}"));
     }
-    let limit = 2 * TOKEN_BYTES_MAX as u64;
     let text = match file == Path::new("-") {
-        true => io::read_to_string(io::stdin().take(limit)),
-        false => std::fs::File::open(file).and_then(|file| io::read_to_string(file.take(limit))),
+        true => bellwether_text::read(std::io::stdin()),
+        false => bellwether_text::read_file(file),
     };
     parse(&text.map_err(|error| format!("cannot read a token from {shown}: {error}"))?, &shown)
 }
 
 fn parse(text: &str, source: &str) -> Result<String, String> {
-    let token = text.trim_start_matches('\u{feff}').trim();
+    let token = text.trim();
     match is_token(token) && token.len() <= TOKEN_BYTES_MAX {
         true => Ok(token.to_owned()),
         false => Err(format!(

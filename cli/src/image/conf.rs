@@ -19,7 +19,7 @@ pub fn parse(file: &str, text: &str, variables: &Variables) -> Result<Vec<Entry>
     let text = text.replace("\r\n", "\n");
     let mut entries = Vec::new();
     for (line, number) in text.split(['\n', '\r']).zip(1..) {
-        let line = line.trim_start_matches('\u{feff}').trim();
+        let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;
         }

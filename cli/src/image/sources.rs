@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use super::conf::{self, Entry};
 use super::translate::refusal;
 use super::{Variables, protocols};
-use crate::text_file;
 
 const DIRECTORY: &str = "/etc/rabbitmq";
 const ADVERTISED_HOST_ARGUMENT: &str = "-rabbitmq_stream advertised_host";
@@ -105,7 +104,7 @@ fn from_variable(
                 return Err(format!("{direct} and {name} are both set; remove one"));
             }
             let text = read_file(Path::new(value))?;
-            let line = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+            let line = text.trim_end_matches(['\r', '\n']);
             (key.trim_end_matches("_FILE"), line.to_owned())
         }
         // RabbitMQ's tutorials for streams set this, and nothing else.
@@ -151,7 +150,7 @@ fn exists(path: &Path) -> Result<bool, String> {
 }
 
 fn read_file(path: &Path) -> Result<String, String> {
-    text_file::read(path).map_err(|error| unreadable(path, &error))
+    bellwether_text::read_file(path).map_err(|error| unreadable(path, &error))
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> String {

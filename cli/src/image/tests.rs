@@ -29,7 +29,7 @@ fn keys_become_settings() {
         ("default_vhost = \"a\"", "default-vhost", "\"a\""),
         ("default_vhost = $(NAME)-$(NAME)$", "default-vhost", "shop-shop$"),
         ("default_vhost = a\ndefault_vhost = b", "default-vhost", "b"),
-        ("\u{feff}# Windows\r\n\tdefault_vhost = a \r\n", "default-vhost", "a"),
+        ("# Windows\r\n\tdefault_vhost = a \r\n", "default-vhost", "a"),
         ("# comment\rdefault_vhost = a\r", "default-vhost", "a"),
         ("default_user = guest", "default-password", "guest"),
         ("listeners.tcp.1 = :::5673", "amqp-listen", "[::]:5673"),

@@ -12,7 +12,6 @@ use clap::{ArgMatches, Args, Command};
 use super::identity::IdentitySections;
 use super::settings::Settings;
 use crate::secrets::{redact, toml_error};
-use crate::text_file;
 
 /// `BELLWETHER_` variables that are not broker settings, but belong to other commands or to launch
 /// scripts.
@@ -67,7 +66,7 @@ pub struct FileLayer {
 impl FileLayer {
     /// Reads the file at `path`.
     pub fn read(path: &Path) -> Result<FileLayer, LayerError> {
-        let text = text_file::read(path)
+        let text = bellwether_text::read_file(path)
             .map_err(|source| LayerError::Unreadable { path: path.to_owned(), source })?;
         FileLayer::parse(path, &text)
     }

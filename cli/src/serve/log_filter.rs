@@ -48,7 +48,6 @@ const TARGETS: &[&str] = &[
     "bellwether_frontends_topics",
     "bellwether_identity",
     "bellwether_journal",
-    "bellwether_link",
     "bellwether_management",
     "bellwether_metadata",
     "bellwether_migrate",
@@ -80,7 +79,7 @@ pub fn parse(given: Option<&str>) -> Result<LogFilter, String> {
     let warnings: Vec<String> = given.iter().filter_map(|one| warn_if_unknown(one)).collect();
     // A filter that selects nothing would silence the broker.
     let selects_nothing = warnings.len() == given.len();
-    let mut directives = log_targets::with_current_paths(given);
+    let mut directives = log_targets::with_crate_paths(given);
     if selects_nothing {
         directives.push("info".to_owned());
     }
@@ -116,6 +115,8 @@ fn warn_if_unknown(directive: &str) -> Option<String> {
     let is_known = match (path.next(), path.next()) {
         _ if target.is_empty() || directive.parse::<LevelFilter>().is_ok() => true,
         (Some("bellwether_broker"), Some(module)) => log_targets::is_broker_module(module),
+        // This is only the start of the frontends' crate names, so it has no modules.
+        (Some("bellwether_frontends"), Some(_)) => false,
         (root, _) => root.is_some_and(|root| TARGETS.contains(&root)),
     };
     (!is_known).then(|| {
@@ -135,8 +136,8 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_with_a_released_module_name_selects_the_renamed_module() {
-        let given = "info,bellwether_broker::connection=debug,bellwether_broker::running=trace";
+    fn a_filter_selects_a_module_of_the_broker_in_the_crate_that_holds_it() {
+        let given = "info,bellwether_broker::native=debug,bellwether_broker::running=trace";
         let parsed = directives(given).join(",");
         assert!(parsed.contains("bellwether_frontends_native=debug"), "{parsed}");
         assert!(parsed.contains("bellwether_broker::running=trace"), "{parsed}");
@@ -158,7 +159,12 @@ mod tests {
 
     #[test]
     fn an_unknown_word_is_reported_and_does_not_silence_the_log() {
-        for given in ["verbose", "peers=debug", "info,bellwether_broker::raft=debug"] {
+        for given in [
+            "verbose",
+            "peers=debug",
+            "info,bellwether_broker::raft=debug",
+            "bellwether_frontends::amqp=debug",
+        ] {
             assert_eq!(parse(Some(given)).unwrap().warnings.len(), 1, "{given}");
             assert!(directives(given).contains(&"info".to_owned()), "{given}");
         }

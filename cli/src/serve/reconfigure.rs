@@ -177,8 +177,8 @@ pub fn judge(
     validate_values(&cluster)
 }
 
-/// The warnings for the operator who gives `value` to `cluster config set`.
-/// An invalid key or value is left for the broker to refuse.
+/// Warnings for the operator about the value of `cluster config set`. An invalid key or value is
+/// left for the broker to refuse.
 pub fn cluster_value_warnings(key: &str, value: &str) -> Vec<String> {
     let parser = settings_parser_without_env();
     let Some(arg) = parser.get_arguments().find(|arg| arg.get_long() == Some(key)) else {
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubtful_cluster_wide_value_gets_a_warning() {
+    fn an_ambiguous_or_unknown_cluster_wide_value_gets_a_warning() {
         for (key, given, warnings) in [
             ("disk-free-min", "1.5Gi", 0),
             ("disk-free-min", "512M", 0),

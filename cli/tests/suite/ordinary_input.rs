@@ -98,14 +98,14 @@ async fn values_past_a_limit_are_refused_before_anything_is_tried() {
 #[tokio::test]
 async fn print_config_runs_the_same_checks_as_startup() {
     let shell = Shell::new();
-    std::fs::write(shell.path().join("wide.toml"), b"\xff\xfei\0d\0").unwrap();
+    std::fs::write(shell.path().join("wide.toml"), b"i\0d\0").unwrap();
     for (flags, cause) in [
         ("--prefetch-max 0", "the allowed range is 1 to"),
         ("--log a=b=c", "give a level"),
         ("--zookeeper h:x", "not a port"),
         ("--listen 7400", "write it like"),
         ("--tls-cert a.pem", "--tls-key"),
-        ("--config wide.toml", "UTF-16"),
+        ("--config wide.toml", "line 1 cannot be read as UTF-8"),
         ("--data wide.toml", "not a directory"),
         ("--listen 127.0.0.1:1 --peer-listen 127.0.0.1:1", "both use port 1"),
     ] {

@@ -1,27 +1,10 @@
-//! The text of a definitions file that people may have edited: its encoding and repeated keys.
+//! The text of a definitions file that people may have edited: its comments and repeated keys.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
-
-/// Decodes UTF-8 or UTF-16, with or without a byte-order mark.
-pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|text| rest.is_empty() && !text.contains('\0'))
-    };
-    // JSON starts with an ASCII character, so a zero byte there means UTF-16.
-    let text = match bytes {
-        [0xFF, 0xFE, ..] | [_, 0, ..] => utf16(u16::from_le_bytes),
-        [0xFE, 0xFF, ..] | [0, _, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let text = text.ok_or("the file is neither UTF-8 nor UTF-16 text: save it as UTF-8")?;
-    Ok(text.trim_start_matches('\u{FEFF}').to_owned())
-}
 
 /// Parses JSON. A repeated key is refused, because the parser would silently drop a value.
 pub fn parse_json(text: &str) -> Result<Value, String> {

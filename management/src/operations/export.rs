@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bellwether_client::admin::{BrowsedMessage, ManageError, tag};
 use bellwether_client::{Client, Message, ProducerBuilder};
 use bellwether_protocol::message::{MESSAGE_BYTES_MAX, PRIORITY_MAX};
+use bellwether_text::DecodeError;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -77,8 +78,9 @@ pub fn to_line(queue: &str, message: &BrowsedMessage) -> String {
 
 /// The message of the line with this `number`, or `None` if the line is blank.
 pub fn from_line(number: u64, line: &[u8], keeps: Keeps) -> Result<Option<Message>, String> {
-    // An editor may have added a byte-order mark.
-    let line = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line).trim_ascii();
+    let text = bellwether_text::decode(line)
+        .map_err(|error| DecodeError { line: number, ..error }.to_string())?;
+    let line = text.as_bytes().trim_ascii();
     if line.is_empty() {
         return Ok(None);
     }
@@ -169,6 +171,12 @@ mod tests {
         let found = read(&format!("\u{feff}{FORMAT_1}\r\n")).unwrap();
         assert_eq!(format!("{found:?}"), format!("{:?}", Some(expected)));
         Ok(())
+    }
+
+    #[test]
+    fn a_line_in_another_encoding_is_refused_by_its_number() {
+        let why = from_line(7, b"{\"body\":\"gr\xf6\xdfe\"}", Keeps::ExchangeAndKey).unwrap_err();
+        assert_eq!(why, "line 7 cannot be read as UTF-8; save the file as UTF-8");
     }
 
     #[test]

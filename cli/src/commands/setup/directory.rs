@@ -39,7 +39,7 @@ impl Directory {
 
     pub fn read(&self, name: &str) -> Result<String, Failure> {
         let path = self.path(name);
-        std::fs::read_to_string(&path).map_err(|error| failed(&path, &error))
+        bellwether_text::read_file(&path).map_err(|error| failed(&path, &error))
     }
 
     pub fn read_pair(&self, name: &str) -> Result<Pair, Failure> {

@@ -87,19 +87,19 @@ pub struct Options {
     /// Runs native clients only. --attach implies this
     #[arg(long)]
     pub without_amqp: bool,
-    /// Runs no AMQP 1.0 clients, as releases before 0.1.4 require
+    /// Runs no AMQP 1.0 clients
     #[arg(long)]
     pub without_amqp10: bool,
-    /// Runs no MQTT clients, as releases before 0.1.3 require
+    /// Runs no MQTT clients
     #[arg(long)]
     pub without_mqtt: bool,
     /// Runs MQTT clients only. The table of gaps then stays at zero
     #[arg(long, conflicts_with_all = ["without_amqp", "without_mqtt", "attach"])]
     pub only_mqtt: bool,
-    /// Runs no deduplicating queues, as releases before 0.1.5 require
+    /// Runs no deduplicating queues
     #[arg(long)]
     pub without_resends: bool,
-    /// Runs no partitioned stream and no stream protocol, as releases before 0.1.5 require
+    /// Runs no partitioned stream and no stream protocol
     #[arg(long, conflicts_with = "only")]
     pub without_partitions: bool,
     /// Runs one workload only

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bellwether_amqp::Table;
-use bellwether_integration_tests::binary;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::outage_probe::OutageProbe;
@@ -208,34 +207,6 @@ async fn outage_that_reaches_the_brokers_in_turn_closes_no_connection() -> Resul
         assert_eq!((reading.failures, reading.refusals), (0, 0), "{reading:?}");
     }
     Ok(())
-}
-
-/// The peers run `BELLWETHER_OLD_BIN`, if it is set.
-#[tokio::test(flavor = "multi_thread")]
-async fn upgraded_broker_without_zookeeper_confirms_nothing_that_a_new_binding_lacks() -> Result<()>
-{
-    let mut setup = Setup { network: true, ..setup() };
-    setup.options.session_timeout = Duration::from_secs(4);
-    setup.options.binary = binary::older()?;
-    let mut cluster = Cluster::start_with(setup).await?;
-    let upgraded = cluster.broker(3);
-    upgraded.kill()?;
-    upgraded.options().binary = None;
-    upgraded.start()?;
-    upgraded.ready().await?;
-    declare(&mut cluster, QUEUE).await?;
-    let mut service = connect(&mut cluster, 1).await?;
-    service.declare_exchange("events", "direct").await?;
-    let mut publisher = connect(&mut cluster, 3).await?;
-    publish(&mut publisher, "events", "paid", "unroutable").await?;
-
-    cluster.network()?.hold_zookeeper(3, true);
-    service.bind("events", QUEUE, "paid").await?;
-    assert!(publish(&mut publisher, "events", "paid", "refused").await.is_err());
-    await_metric(&mut cluster, 3, "bellwether_left_behind", 1.0).await?;
-
-    cluster.network()?.hold_zookeeper(3, false);
-    cluster.broker(3).welcomes_clients().await
 }
 
 #[tokio::test(flavor = "multi_thread")]

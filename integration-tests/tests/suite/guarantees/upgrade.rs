@@ -111,7 +111,7 @@ async fn amqp_clients_lose_nothing_in_a_rollback_an_upgrade_and_the_failover_aft
 }
 
 /// The older version leaves a transfer of which one target has all and the other a part, with more
-/// messages behind it. It must be release 0.1.2 or later, which has delayed exchanges.
+/// messages behind it.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_transfers_arrive_once_after_a_rollback_and_an_upgrade() -> anyhow::Result<()> {
     let old = binary::older()?;
@@ -175,16 +175,17 @@ async fn users_created_by_either_version_can_log_in_to_the_other() {
     assert_eq!(fixture.consume_as("second").await, 3);
 }
 
-/// Rollback becomes impossible once the metadata holds something that the earlier version would
-/// misread. That version must then refuse to start and log why.
+/// After the upgrade is finalized, the metadata may hold something that the previous release would
+/// misread. That release must refuse to start and log why.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the previous release's binary; ./test.sh --full runs it"]
-async fn earlier_version_refuses_to_start_on_metadata_that_it_would_misread() {
-    let old = binary::older().unwrap().expect("BELLWETHER_OLD_BIN names the earlier version");
-    // A new cluster has the newest metadata format.
-    let mut scenario = Scenario::start().await;
+async fn previous_release_refuses_to_start_once_the_upgrade_is_finalized() {
+    let old = binary::older().unwrap().expect("BELLWETHER_OLD_BIN names the previous release");
+    let mut scenario = Scenario::with_binary(Some(old.clone())).await;
     scenario.queue(QUEUE).await;
     let waiting = scenario.publish(QUEUE, 10).await;
+    scenario.roll_to_binary(None).await;
+    scenario.operator_at(1).run_cli(&["cluster", "finalize-upgrade"]).await.expect_success();
 
     let broker = scenario.cluster.broker(3);
     broker.terminate().unwrap();
@@ -193,48 +194,11 @@ async fn earlier_version_refuses_to_start_on_metadata_that_it_would_misread() {
     broker.start().unwrap();
     assert!(!broker.end(READY_WITHIN).await.unwrap().success());
     let output = broker.logged().unwrap();
-    let names_tree =
-        output.contains(&format!("format {FORMAT}")) && output.contains("upgrade this broker");
-    // Release 0.1.3 reads its metadata copy first, which has a newer format too.
-    let names_copy = output.contains("the metadata copy metadata-")
-        && output.contains("Start the later version again");
-    assert!(names_tree || names_copy, "{output}");
+    assert!(output.contains(&format!("format {FORMAT}")), "{output}");
+    assert!(output.contains("upgrade this broker"), "{output}");
 
     start_from(broker, None).await;
     scenario.cluster.whole(&[QUEUE]).await.unwrap();
-    assert_eq!(scenario.drain(QUEUE).await, waiting);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the previous release's binary; ./test.sh --full runs it"]
-async fn backups_work_and_say_what_they_lack_until_the_upgrade_is_final() {
-    let old = binary::older().unwrap().expect("BELLWETHER_OLD_BIN names the earlier version");
-    let version = std::process::Command::new(&old).arg("--version").output().unwrap().stdout;
-    let version = String::from_utf8(version).unwrap();
-    let lacks_pauses = [" 0.1.0", " 0.1.2"].iter().any(|early| version.contains(early));
-    let mut scenario = Scenario::with_binary(Some(old)).await;
-    scenario.queue(QUEUE).await;
-    let waiting = scenario.publish(QUEUE, 10).await;
-    let warnings_of_round_trip = async |scenario: &mut Scenario| {
-        let (dir, operator) = (tempfile::tempdir().unwrap(), scenario.operator_at(1));
-        let file = dir.path().join("backup").display().to_string();
-        let saved = operator.run_cli(&["backup", "--data", &file, "--json"]).await.json();
-        scenario.driver.client().purge(QUEUE).await.unwrap();
-        let restored = operator.run_cli(&["restore", "--data", &file, "--json"]).await.json();
-        format!("{} {}", saved["warnings"], restored["warnings"])
-    };
-    let said = warnings_of_round_trip(&mut scenario).await;
-    if lacks_pauses {
-        assert!(said.contains("older than 0.1.3") && said.contains("older format"), "{said}");
-    } else {
-        assert_eq!(said, "[] []");
-    }
-    for id in 1..=3 {
-        restart_with(scenario.cluster.broker(id), None).await;
-        scenario.cluster.whole(&[QUEUE]).await.unwrap();
-    }
-    let said = warnings_of_round_trip(&mut scenario).await;
-    assert_eq!(said.contains("finalize-upgrade"), lacks_pauses, "{said}");
     assert_eq!(scenario.drain(QUEUE).await, waiting);
 }
 
@@ -248,11 +212,11 @@ async fn upgrade_is_finalized_under_load_once_no_older_broker_is_live() {
     for id in 1..=3 {
         if old.is_some() && id == 3 {
             let output = scenario.operator_at(1).run_cli(&FINALIZE).await.expect_failure(1);
-            assert!(output.contains("broker 3 runs"), "{output}");
-            // The older broker does not know the request, or finalizes to its own format.
+            assert!(output.contains("broker 3"), "{output}");
+            // The older broker finalizes to its own format, which the cluster already has.
             let output = scenario.operator_at(3).run_cli(&FINALIZE).await;
             assert!(output.stderr.contains("runs an older version"), "{}", output.stderr);
-            assert_ne!(output.json()["changed"], true);
+            assert_eq!(output.json()["changed"], false);
         }
         restart_with(scenario.cluster.broker(id), None).await;
         scenario.cluster.whole(&[QUEUE]).await.unwrap();

@@ -59,11 +59,10 @@ async fn three_gibibytes_arrive_and_one_old_message_does_not_keep_their_disk_spa
     Ok(())
 }
 
-/// Without `BELLWETHER_OLD_BIN`, both versions are the binary under test. Only release 0.1.3 starts
-/// with the messages in memory.
+/// Without `BELLWETHER_OLD_BIN`, both versions are the binary under test.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the previous release; ./test.sh --full runs it"]
-async fn upgrade_keeps_every_message_and_ends_with_none_in_memory() -> Result<()> {
+async fn rolling_upgrade_keeps_every_waiting_and_retained_message() -> Result<()> {
     let count = 4 * MIB / BODY_BYTES;
     let mut cluster = filled(count, binary::older()?).await?;
     for id in 1..=3 {
@@ -79,14 +78,7 @@ async fn upgrade_keeps_every_message_and_ends_with_none_in_memory() -> Result<()
             receive_all(roamer, "retained", count).await?;
         }
     }
-    let driver = cluster.driver().await?;
-    driver.client().finalize_upgrade().await?;
-    eventually("the messages to leave memory", TIMEOUT, async || {
-        let totals = driver.client().topic_totals().await?;
-        ensure!(totals.first().is_some_and(|host| host.bytes < MIB), "{totals:?}");
-        Ok(())
-    })
-    .await?;
+    cluster.driver().await?.client().finalize_upgrade().await?;
     drain_across_failures(&mut cluster, count).await
 }
 

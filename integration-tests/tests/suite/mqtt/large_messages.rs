@@ -1,15 +1,10 @@
 //! Compaction and restores append the largest accepted messages to the topic log again (G20).
 
-use std::path::PathBuf;
-use std::time::Duration;
-
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use bellwether_amqp::{BasicProperties, Field};
 use bellwether_client::Message;
 use bellwether_integration_tests::amqp::Route;
-use bellwether_integration_tests::binary;
 use bellwether_integration_tests::cluster::Cluster;
-use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::mqtt::{Connect, Publish};
 use bellwether_protocol::message::{HEADERS_ALLOWANCE_BYTES, HEADERS_BYTES_MAX, MESSAGE_BYTES_MAX};
 use bellwether_protocol::topic_log::{EXCHANGE, QUEUE};
@@ -18,11 +13,10 @@ use super::protocol::over_amqp;
 use super::{client, open, setup};
 
 const DEVICE: &str = "device";
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn largest_messages_of_each_protocol_survive_a_restore() -> Result<()> {
-    let mut cluster = with_offline_session(None).await?;
+    let mut cluster = with_offline_session().await?;
     let bodies = [
         publish_with_large_headers(&mut cluster).await?,
         publish_with_long_topic(&mut cluster).await?,
@@ -31,35 +25,8 @@ async fn largest_messages_of_each_protocol_survive_a_restore() -> Result<()> {
     restore_and_receive(&mut cluster, &bodies).await
 }
 
-/// Without `BELLWETHER_OLD_BIN`, both versions are the binary under test.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the previous release; ./test.sh --full runs it"]
-async fn largest_message_from_before_an_upgrade_is_compacted_and_restored() -> Result<()> {
-    let mut cluster = with_offline_session(binary::older()?).await?;
-    let body = publish_with_large_headers(&mut cluster).await?;
-    for id in 1..=3 {
-        cluster.broker(id).kill()?;
-        cluster.broker(id).options().binary = None;
-        cluster.broker(id).start()?;
-        cluster.broker(id).ready().await?;
-        cluster.whole(&[QUEUE]).await?;
-        client(&mut cluster, id).await?;
-    }
-    let driver = cluster.driver().await?;
-    driver.client().finalize_upgrade().await?;
-    eventually("the message to leave memory", TIMEOUT, async || {
-        let totals = driver.client().topic_totals().await?;
-        let has_left = totals.first().is_some_and(|host| host.bytes < MESSAGE_BYTES_MAX as u64);
-        ensure!(has_left, "{totals:?}");
-        Ok(())
-    })
-    .await?;
-    restore_and_receive(&mut cluster, &[body]).await
-}
-
-async fn with_offline_session(binary: Option<PathBuf>) -> Result<Cluster> {
+async fn with_offline_session() -> Result<Cluster> {
     let mut setup = setup();
-    setup.options.binary = binary;
     setup.options.arguments.extend(["--memory-limit", "1GiB"].map(str::to_owned));
     let mut cluster = Cluster::start_with(setup).await?;
     let mut device = open(&mut cluster, 1, &Connect::persistent(DEVICE)).await?;

@@ -62,7 +62,8 @@ impl Manifest {
         let text = super::definitions::read_file(&path).map_err(|error| {
             invalid(format!("{error}; --all needs a directory written by `backup --all`"))
         })?;
-        match serde_json::from_slice(&text).map_err(|error| invalid(error.to_string()))? {
+        let text = bellwether_text::decode(&text).map_err(|error| invalid(error.to_string()))?;
+        match serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))? {
             Manifest { format, .. } if format > FORMAT => Err(invalid(format!(
                 "the backup has format {format}, but this version of Bellwether supports formats \
                  up to {FORMAT}: restore it with a newer version"

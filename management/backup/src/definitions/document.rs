@@ -338,7 +338,7 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
     if data::is_data(text) {
         return Err("this is a data backup: restore it with --data".to_owned());
     }
-    let text = &bellwether_definitions::text::decode(text)?;
+    let text = &*bellwether_text::decode(text).map_err(|error| error.to_string())?;
     // Parse the format version first, because a newer format may have a different schema.
     #[derive(Deserialize)]
     struct Versioned {

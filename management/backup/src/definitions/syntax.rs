@@ -112,18 +112,15 @@ mod tests {
     const FIXTURE: &str = include_str!("../../fixtures/definitions-format-8.json");
 
     #[test]
-    fn a_file_is_read_in_utf8_and_utf16_with_or_without_a_byte_order_mark() {
+    fn a_file_is_read_in_the_encoding_of_its_byte_order_mark() {
         let plain = FIXTURE.replace("instant", "größe");
         let expected = parse(plain.as_bytes()).unwrap();
-        for text in [format!("\u{FEFF}{plain}"), plain] {
-            let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
-            for bytes in
-                [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
-            {
-                assert_eq!(parse(&bytes).as_ref(), Ok(&expected));
-            }
+        let text = format!("\u{FEFF}{plain}");
+        let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+        for bytes in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(parse(&bytes).as_ref(), Ok(&expected));
         }
-        assert!(parse(b"{\"gr\xF6\xDFe\": 1}").unwrap_err().contains("save it as UTF-8"));
+        assert!(parse(b"{\"gr\xF6\xDFe\": 1}").unwrap_err().contains("save the file as UTF-8"));
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl Document {
     /// Whether `file` is in RabbitMQ's format rather than a backup of Bellwether.
     #[must_use]
     pub fn is_rabbitmq(file: &[u8]) -> bool {
-        let keys = text::decode(file)
+        let keys = bellwether_text::decode(file)
             .ok()
             .and_then(|text| serde_json::from_str::<BTreeMap<String, IgnoredAny>>(&text).ok());
         keys.is_some_and(|keys| {
@@ -125,7 +125,8 @@ impl Document {
     /// [`Invalid`] lists the mistakes with their places.
     pub fn parse(file: &[u8], into: Option<&VirtualHost>) -> Result<Document, Invalid> {
         check_size(file)?;
-        let root = text::decode(file).and_then(|text| text::parse_json(&text));
+        let decoded = bellwether_text::decode(file).map_err(|error| Invalid(error.to_string()))?;
+        let root = text::parse_json(&decoded);
         let root = root.map_err(|why| Invalid(format!("not valid JSON: {why}")))?;
         let root = Fields::of(&root).map_err(|error| error.at("the document"))?;
         if root.get("format").is_some() && root.get("virtual_host").is_some() {
