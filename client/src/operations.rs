@@ -41,7 +41,7 @@ impl Client {
     ) -> Result<BrokerConditions, QueryError> {
         let queue = queue.map(QueueName::new).transpose()?;
         match self.call(Request::BrokerConditions { queue, limit }).await? {
-            Response::BrokerConditions(conditions) => Ok(conditions),
+            Response::BrokerConditions(conditions) => Ok(*conditions),
             other => Err(unexpected(&other).into()),
         }
     }

@@ -309,7 +309,7 @@ pub struct ExchangeRecord {
     pub used: bool,
     /// The id under which the bindings into this exchange are stored, in pages like a queue's.
     pub pages: Option<QueueId>,
-    /// Its bindings to itself, and those into it from before [`FEATURE_LEVEL_EXACT_BINDINGS`].
+    /// Its bindings to itself, and those into it that were stored without their arguments.
     pub bindings: Vec<Binding>,
     /// Unknown fields inside those bindings.
     pub entry_fields: UnknownEntryFields<Binding>,

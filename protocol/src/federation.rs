@@ -26,7 +26,7 @@ pub struct Downstream {
     pub max_hops: u64,
     /// Its cluster's name.
     pub cluster: String,
-    /// Its virtual host, which older brokers do not state.
+    /// Its virtual host, if it states one.
     pub virtual_host: Option<String>,
 }
 

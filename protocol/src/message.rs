@@ -502,7 +502,7 @@ fn skip_fields(reader: &mut Reader, fields: u32) {
 }
 
 /// Encoded as a non-empty array with one element per message. A keyed block wraps that in a map, so
-/// that the decoder of release 0.1.0 fails instead of ignoring the keys.
+/// that a decoder without keys fails instead of ignoring them.
 impl Wire for MessageBlock {
     fn put(&self, out: &mut BytesMut) {
         if let Some(keys) = &self.keys {

@@ -33,8 +33,8 @@ pub struct PublishingIds {
     pub name: PublisherName,
     /// Each id, with the number of consecutive messages that share it.
     pub entries: Vec<(u64, u32)>,
-    /// The fences that their publisher may pass, where 0 stands for a name without one. Empty from
-    /// a broker before 0.1.6, whose publishers pass any.
+    /// The fences that their publisher may pass, where 0 stands for a name without one. If it is
+    /// empty, the publisher passes any.
     pub passes: Vec<u64>,
 }
 

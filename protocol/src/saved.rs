@@ -64,7 +64,7 @@ pub struct SavedState {
 
 impl SavedState {
     /// Records that the messages may have been delivered although `returns` is 0. The mark is a
-    /// retry delay that ended at time 0, which has no effect in release 0.1.4.
+    /// retry delay that ended at time 0.
     pub fn mark_redelivered(&mut self) {
         self.retry_ms = Some(0);
     }

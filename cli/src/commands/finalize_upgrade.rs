@@ -5,7 +5,7 @@ use bellwether_client::admin::FinalizedUpgrade;
 use bellwether_coordinator::records::FORMAT;
 use serde_json::json;
 
-use super::table::{print_json, print_line, print_warning};
+use super::table::{print_json, print_line};
 use crate::outcome::Failure;
 
 /// Runs the command.
@@ -13,10 +13,10 @@ pub async fn run(client: &Client, json: bool) -> Result<(), Failure> {
     let FinalizedUpgrade { previous_format, format, .. } = client.finalize_upgrade().await?;
     let changed = previous_format != format;
     if format < FORMAT {
-        print_warning(&format!(
+        return Err(Failure::NotDone(format!(
             "the broker that answered runs an older version, which lacks format {FORMAT}; upgrade \
              all brokers, then run this command again"
-        ));
+        )));
     }
     if json {
         let result =

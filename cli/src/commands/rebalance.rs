@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_client::Client;
-use bellwether_client::admin::{BalanceReport, BrokerStatus, ClusterStatus, MoveDetail, MoveKind};
+use bellwether_client::admin::{BalanceReport, BrokerStatus, ClusterStatus, MoveKind};
 use bellwether_management::operations::balance::move_json;
 use bellwether_management::operations::text::size;
 use indicatif::ProgressBar;
@@ -147,6 +147,7 @@ fn summarize_plan(report: &BalanceReport) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bellwether_client::admin::MoveDetail;
     use bellwether_client::{BrokerId, QueueName, VirtualHost};
 
     use super::*;

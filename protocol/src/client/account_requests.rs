@@ -83,7 +83,6 @@ pub enum AccountRequest {
     /// Lists the policies of the connection's virtual host, by name.
     ListPolicyDetails,
     /// Lists the parameters with the limits and operator policies of the connection's virtual host.
-    /// An older broker reads it as `ListParameters`.
     ListLimits,
     /// Lists the parameters that define the links of the connection's virtual host.
     ListParameters {
@@ -141,7 +140,7 @@ pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) 
             put_variant(out, GET_ACCOUNT, &[user, secrets]);
         }
         AccountRequest::Put { put, dry_run } => match &**put {
-            // An older broker would skip the limits, so they need a number that it rejects.
+            // An account with limits has a variant number of its own.
             Put::Account(update) if !update.limits.is_empty() => {
                 put_variant(out, PUT, &[dry_run, &5u8, update]);
             }

@@ -77,7 +77,7 @@ pub(super) fn put_amqp_request(out: &mut BytesMut, request: &AmqpRequest) {
     match request {
         AmqpRequest::ListDeclarations { after } => put_variant(out, LIST_DECLARATIONS, &[after]),
         AmqpRequest::DeclareQueue { queue, options, declaration } => {
-            // An older broker would store a grouped queue or a stream as an ordinary queue.
+            // Grouped queues and streams have a request kind of their own.
             let arguments = declaration.arguments.replace(char::is_whitespace, "");
             let is_special = arguments.contains(GROUP_BY_ARGUMENT)
                 || arguments.contains(&format!("{QUEUE_TYPE_ARGUMENT:?}:{STREAM_TYPE:?}"));
@@ -85,7 +85,7 @@ pub(super) fn put_amqp_request(out: &mut BytesMut, request: &AmqpRequest) {
             put_variant(out, kind, &[queue, options, declaration]);
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
-            // An older broker would store a hash or delayed exchange and ignore its type.
+            // Hash and delayed exchanges have a request kind of their own.
             let is_hash = declaration.arguments.contains(TYPE_ARGUMENT);
             let kind = if is_hash { DECLARE_HASH_EXCHANGE } else { DECLARE_EXCHANGE };
             put_variant(out, kind, &[exchange, options, declaration]);

@@ -64,8 +64,7 @@ pub struct CommittedNote {
     pub settled: u64,
     /// When it was recorded, in Unix milliseconds.
     pub at_ms: u64,
-    /// That leader's epoch and the offset of its first record. `None` if an older broker wrote the
-    /// note.
+    /// That leader's epoch and the offset of its first record. `None` if the note lacks them.
     pub term: Option<(Epoch, Offset)>,
 }
 

@@ -1,7 +1,6 @@
 //! Exchange and binding types, and their wire encoding.
 //!
-//! Requests that an older version supports keep their encoding. Newer options use separate request
-//! kinds, so that an older broker rejects them instead of applying them partially.
+//! A declaration or a binding with further options has a request kind of its own.
 
 use bytes::BytesMut;
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{Binding, Claim, ConsumerHistory, ExchangeKind};
-use crate::ids::{BrokerId, BrokerIncarnation, ConsumerHandle, Epoch, OffsetRange, QueueId};
+use crate::ids::{BrokerIncarnation, ConsumerHandle, Epoch, OffsetRange, QueueId};
 use crate::names::CursorName;
 use crate::publishing_ids::{Fence, PublisherName};
 use crate::stream::ReadTerms;

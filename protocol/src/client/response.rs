@@ -91,7 +91,7 @@ pub enum Response {
     /// The blocked transfer targets of the queues that the broker leads.
     BlockedTransfers(Vec<super::stats::BlockedTransfer>),
     /// The live brokers' racks and degradations.
-    BrokerConditions(super::stats::BrokerConditions),
+    BrokerConditions(Box<super::stats::BrokerConditions>),
     /// The cluster has the newest metadata format.
     UpgradeFinalized {
         /// The format before the request.

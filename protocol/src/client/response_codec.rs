@@ -138,7 +138,7 @@ impl Wire for Response {
             Response::IndexOverruns(queues) => put_variant(out, kind::INDEX_OVERRUNS, &[queues]),
             Response::BlockedTransfers(list) => put_variant(out, kind::BLOCKED_TRANSFERS, &[list]),
             Response::BrokerConditions(conditions) => {
-                put_struct_variant(out, kind::BROKER_CONDITIONS, conditions);
+                put_struct_variant(out, kind::BROKER_CONDITIONS, &**conditions);
             }
             Response::Balance(report) => put_variant(out, BALANCE, &[report]),
             Response::Placement(placement) => put_variant(out, PLACE_QUEUE, &[placement]),
@@ -234,7 +234,7 @@ impl Wire for Response {
             kind::BLOCKED_TRANSFERS => {
                 Response::BlockedTransfers(items.next("BlockedTransfers.transfers")?)
             }
-            kind::BROKER_CONDITIONS => Response::BrokerConditions(items.fields()?),
+            kind::BROKER_CONDITIONS => Response::BrokerConditions(Box::new(items.fields()?)),
             BALANCE => Response::Balance(items.next("BalanceReport.report")?),
             PLACE_QUEUE => Response::Placement(items.next("Placement.placement")?),
             REPORT_LOAD => Response::Load(items.next("LoadReport.report")?),

@@ -14,8 +14,7 @@ pub struct Sender {
     pub role: Role,
     /// `None` for a client without a login, and for the broker itself.
     pub user: Option<UserName>,
-    /// Not empty if the connection [is retrying](Sender::is_retrying). Release 0.1.5 lists the
-    /// offsets that it has received, in ascending order.
+    /// Not empty if the connection [is retrying](Sender::is_retrying).
     pub held: Vec<OffsetRange>,
     /// The messages that it has acked or rejected without knowing of the commit, in ascending order.
     pub settled: Vec<OffsetRange>,
@@ -46,8 +45,7 @@ pub enum Role {
 }
 
 impl Sender {
-    /// The `held` of a connection that is retrying. It covers every offset, so that release 0.1.5
-    /// stores the copy too.
+    /// The `held` of a connection that is retrying. It covers every offset.
     pub const EVERY_OFFSET: OffsetRange =
         OffsetRange { first: Offset(0), end: Offset(POSITION_MAX) };
 

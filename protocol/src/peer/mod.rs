@@ -293,9 +293,9 @@ pub struct Subscription {
     /// Increases with each subscription from the follower's process. Echoed in the response.
     pub number: u64,
     /// The last epoch and the end of its log without the final epochs that hold only an uncommitted
-    /// start record. `None` if there are no such epochs, or the sender is older than 0.1.4.
+    /// start record. `None` if there are no such epochs.
     pub rank: Option<(Epoch, Offset)>,
-    /// `None` if the sender is older than 0.1.5.
+    /// What the sender knows about its log's completeness. The field is optional on the wire.
     pub evidence: Option<LogEvidence>,
 }
 
@@ -344,7 +344,7 @@ pub struct Position {
     pub log_end: Offset,
     /// As in [`Subscription::rank`].
     pub rank: Option<(Epoch, Offset)>,
-    /// `None` if the sender is older than 0.1.5.
+    /// What the sender knows about its log's completeness. The field is optional on the wire.
     pub evidence: Option<LogEvidence>,
 }
 

@@ -25,8 +25,8 @@ pub struct Delegation {
     pub from: IpAddr,
     /// Whether password hashes may be sent to the caller.
     pub secured: bool,
-    /// The credentials of an outside user. An older broker ignores them, so `credentials_id` must
-    /// then be one that matches no user.
+    /// The credentials of an outside user. `credentials_id` is then one that matches no user, so
+    /// that the delegation grants nothing without them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outside: Option<OutsideCredentials>,
 }

@@ -34,7 +34,7 @@ const RESUME_DELAY: Duration = Duration::from_millis(500);
 
 /// The unneeded bytes that are cheaper to receive than a second connection.
 const UNNEEDED_BYTES_MAX: usize = 256 * 1024;
-/// That limit grows by this factor after each attempt to skip. Releases before 0.1.2 refuse them all.
+/// That limit grows by this factor after each attempt to skip, which the leader may refuse.
 const SKIP_BACKOFF: usize = 16;
 
 /// One fetch of a snapshot from the leader `from`.

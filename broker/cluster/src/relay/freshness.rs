@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{BrokerRole, PeerReport, RelayRequest, Request, Response};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_routing::freshness::{
-    DECLARATION_WAIT_MAX, Effect, Freshness, GAP, Observation, SILENT_PEER_WAIT, SessionState, TICK,
+    DECLARATION_WAIT_MAX, Effect, Freshness, Observation, SILENT_PEER_WAIT, SessionState, TICK,
 };
 use bellwether_shard::telemetry::health::{Health, HealthIssue};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::MutexGuard;
-use tokio::time::{MissedTickBehavior, sleep, timeout};
+use tokio::time::{MissedTickBehavior, timeout};
 use tracing::{debug, info, warn};
 
 use super::Relay;

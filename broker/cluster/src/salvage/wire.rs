@@ -25,8 +25,7 @@ pub struct Head {
     /// The offset of the newest intact checkpoint, and the epoch of the record before it.
     pub checkpoint: Option<(u64, u64)>,
     pub high_watermark: u64,
-    /// The replica's own report, if its log is in use. It follows the other fields, where brokers
-    /// before 0.1.6 ignore it.
+    /// The replica's own report, if its log is in use. It is encoded after the other fields.
     #[serde(skip)]
     pub reported: Option<ReportedLog>,
 }

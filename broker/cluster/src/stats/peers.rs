@@ -5,7 +5,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_coordinator::records::BrokerRecord;
 use bellwether_protocol::client::stats::{ReportRequest, StatsRequest, StatsResponse};
 use bellwether_protocol::client::{Request, Response};
 use bellwether_protocol::error::ErrorCode;
@@ -35,7 +34,7 @@ pub(super) struct Peers {
 }
 
 impl Statistics {
-    /// Asks one broker, which may be this one. `None` if it is dead, silent or too old.
+    /// Asks one broker, which may be this one. `None` if it is dead or silent.
     pub(super) async fn ask(&self, id: BrokerId, request: StatsRequest) -> Option<StatsResponse> {
         if id != self.sources.catalog.me() {
             return self.peers.ask(self.peers.reporting(id)?, request).await;

@@ -27,7 +27,7 @@ impl Statistics {
         self.ui_sessions.get_or_init(|| sessions);
     }
 
-    /// Asks the HTTP service of another broker. `None` if that broker is not live or is too old.
+    /// Asks the HTTP service of another broker. `None` if that broker is not live.
     ///
     /// # Errors
     /// Why a live broker gave no answer.

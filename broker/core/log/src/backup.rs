@@ -35,7 +35,7 @@ pub enum MessageState {
     /// never 0.
     Unsettled { returns: u32, retry_ms: Option<u64> },
     /// Unsettled messages without a requeue count that may have been delivered, such as released
-    /// ones. Release 0.1.4 cannot read this state.
+    /// ones.
     Redelivered,
     /// Dead letters or moved messages. Without `targets`, they have yet to be routed. `is_stored`
     /// means that another target has them.

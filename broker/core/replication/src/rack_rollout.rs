@@ -54,7 +54,7 @@ impl Replica {
             && in_sync().any(|other| rollout.unchanged.contains(&other))
     }
 
-    /// A declaration or an older broker may name it all the same.
+    /// A declaration may name it all the same.
     pub(crate) fn leads_ahead_of_rollout(&self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         self.is_ahead_of_rollout(self.identity.member.broker)

@@ -287,7 +287,6 @@ fn track(since: &mut Option<Instant>, now: Instant, is_waiting: bool) {
     *since = is_waiting.then_some(since.unwrap_or(now));
 }
 
-/// The commands of release 0.1.5 look for the words "it lacks committed records".
 fn describe_short_log(awaited: &[BrokerId], with_more: &[BrokerId]) -> String {
     let elsewhere = if with_more.is_empty() {
         format!("broker {}, which has not answered", either(awaited))

@@ -73,7 +73,6 @@ pub enum Command {
     /// Answers the `Ping` of that node with that command number.
     Pong(NodeId, u64),
     /// Switches to [`crate::Rules::V2`], and limits the bytes of the messages that the log keeps.
-    /// Release 0.1.3 can decode neither this command nor the following ones.
     UseDisk(u64),
     /// The will with this id has reached the queue with this id, and waits for others.
     WillReached(u64, u128),
@@ -92,7 +91,7 @@ pub enum Command {
     /// `Connect` that may take another user's session, if that still has this
     /// [`crate::ForeignSession::hash`].
     Adopt(Box<Connect>, NameHash),
-    /// Switches to [`crate::Rules::V3`], after a `UseDisk`. Release 0.1.4 cannot decode it.
+    /// Switches to [`crate::Rules::V3`], after a `UseDisk`.
     UseRules3,
     /// Replaces the quota, after a `UseRules3`.
     SetQuota(Quota),

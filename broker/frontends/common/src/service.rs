@@ -366,7 +366,7 @@ impl Service {
             return Err(self.closing_reason());
         }
         let catalog = &self.catalog;
-        let declarations = &self.declarations;
+
         if !catalog.is_complete() || !catalog.virtual_host_exists(host) {
             catalog.try_catch_up(CATALOG_TIMEOUT).await;
         }

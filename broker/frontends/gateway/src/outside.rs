@@ -176,7 +176,7 @@ impl Gateway {
     ) -> io::Result<(Box<dyn Duplex>, LoginStart)> {
         self.recheck(caller, peer).await.map_err(io::Error::other)?;
         let user = caller.user();
-        // An older broker would take a delegation without an id for the guest's.
+        // A delegation without an id is the guest's.
         let (stream, delegation) = self.open(broker, user.principal(), Some([0; 32]), peer).await?;
         if !(delegation.secured || plaintext_login || self.is_on_loopback(broker)) {
             return Err(io::Error::other(NEEDS_PEER_TLS));

@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use bellwether_admission::MessageOutline;
 use bellwether_mqtt::message::{Imported, Importer};
-use bellwether_mqtt::{Error, Message, Reason};
+use bellwether_mqtt::{Error, Message};
 use bellwether_protocol::names::ExchangeName;
 use bellwether_protocol::topic_log::EXCHANGE;
 use bellwether_topics::Content;

@@ -65,7 +65,7 @@ pub(super) async fn execute(
                     conditions.racks.coordinator_members = connector.members();
                 }
             }
-            Ok(Response::BrokerConditions(conditions))
+            Ok(Response::BrokerConditions(Box::new(conditions)))
         }
         Request::Recover(recover) => {
             let queue = declarations.recover(host, recover).await?;

@@ -154,7 +154,8 @@ async fn records(hub: &Hub, first: u64, end: u64) -> Result<Vec<Record>, ErrorBo
     }
 }
 
-/// A backup would take `MalformedFrame` for a broker that has no topic log, and save nothing.
+/// The previous release's `backup` takes `MalformedFrame` for a broker without a topic log, and would
+/// save nothing.
 fn unreadable(error: ErrorBody) -> ErrorBody {
     if error.code == ErrorCode::MalformedFrame {
         ErrorBody { code: ErrorCode::Stale, ..error }

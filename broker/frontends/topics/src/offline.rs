@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::ErrorBody;
 use bellwether_topics::{Answer, Command, OfflineSessions};
 
 use super::hub::Hub;

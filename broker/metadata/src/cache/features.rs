@@ -1,9 +1,6 @@
 //! What the cache knows of the cluster's members: whether their upgrade is finalized, and which of
 //! them vote on the time and may publish.
 
-use std::sync::atomic::Ordering;
-
-use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::VirtualHost;

@@ -2,7 +2,6 @@
 
 use std::ops::RangeInclusive;
 
-use bellwether_coordinator::records::BrokerRecord;
 use bellwether_protocol::client::Binding;
 use bellwether_protocol::ids::{Epoch, QueueId};
 use bellwether_protocol::names::{ExchangeName, VirtualHost};

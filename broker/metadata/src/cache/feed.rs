@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL, QueueDefinition, QueueState};
+use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_replication::Membership;
 use bellwether_shard::names::QueueKind;

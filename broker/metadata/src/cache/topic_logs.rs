@@ -4,7 +4,6 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bellwether_coordinator::records::BrokerRecord;
 use bellwether_protocol::delayed_exchange::delay_queue_of;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::hidden_headers::asks_to_retain;

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use bellwether_coordinator::coordinator::Coordinator;
 use bellwether_coordinator::rebuild::RebuildError;
 use bellwether_coordinator::rebuild::copy::Change;
-use bellwether_coordinator::rebuild::generation::{Generation, Head};
+use bellwether_coordinator::rebuild::generation::Generation;
 use bellwether_coordinator::rebuild::history::History;
 
 use super::{MetadataCopy, State};
@@ -49,7 +49,7 @@ impl MetadataCopy {
         if self.state().has_session {
             return self.read_history(session, generation).await;
         }
-        self.add_session(session, &Head::read(session).await?, generation).await
+        self.add_session(session, generation).await
     }
 
     /// Durably empties the copy of a stray broker, which then joins like one without a copy.

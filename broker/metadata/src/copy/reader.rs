@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::{Coordinator, Path, SessionEvent};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::rebuild::copy::{Change, Edits};
-use bellwether_coordinator::rebuild::generation::Head;
 use bellwether_coordinator::rebuild::{RebuildError, listing};
 use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
 use tokio::sync::{mpsc, watch};

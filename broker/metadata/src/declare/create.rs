@@ -38,8 +38,8 @@ impl Declarations {
     /// Without it they are validated like those of [`Declarations::declare_queue`].
     ///
     /// # Errors
-    /// The name is reserved, an option is invalid, a quota is reached, a live broker is too old, or
-    /// the queue is new and the coordinator is unreachable.
+    /// The name is reserved, an option is invalid, a quota is reached, or the queue is new and the
+    /// coordinator is unreachable.
     pub async fn create_queue(
         &self,
         host: &VirtualHost,
@@ -72,8 +72,8 @@ impl Declarations {
     /// this call created it. Its alternate exchange need not exist.
     ///
     /// # Errors
-    /// It is the default exchange, a quota is reached, a live broker is too old, or the exchange is
-    /// new and the coordinator is unreachable.
+    /// It is the default exchange, a quota is reached, or the exchange is new and the coordinator
+    /// is unreachable.
     pub async fn create_exchange(
         &self,
         host: &VirtualHost,

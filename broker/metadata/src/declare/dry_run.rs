@@ -2,16 +2,14 @@
 
 use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::client::{
-    Binding, ExchangeOptions, Lifetime, Policy, QueueOptions, QuotaKind, QuotaUsage,
+    Binding, ExchangeOptions, Policy, QueueOptions, QuotaKind, QuotaUsage,
 };
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use uuid::Uuid;
 
-use super::{
-    Declarations, bindings, create, deduplication, ephemeral, exchanges, policies, queue_limits,
-};
+use super::{Declarations, bindings, create, deduplication, ephemeral, exchanges, policies};
 
 impl Declarations {
     /// Checks the declaration of a new queue.
@@ -62,9 +60,8 @@ impl Declarations {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_coordinator::records::BrokerRecord;
+
     use bellwether_protocol::client::ExchangeKind;
-    use bellwether_protocol::error::ErrorCode;
 
     use super::*;
     use crate::test_support::*;

@@ -11,7 +11,7 @@ use bellwether_coordinator::coordinator::{
 };
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{AmqpDeclaration, ExchangeRecord};
-use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
+use bellwether_protocol::client::ExchangeOptions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bellwether_shard::names::shell_quote::vhost_flag;

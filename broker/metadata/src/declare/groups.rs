@@ -4,7 +4,7 @@ use bellwether_amqp::options::Kind;
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::QueueOptions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::groups::{GROUP_BY_ARGUMENT, GroupBy};
+use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_shard::names::QueueKind;
 use serde_json::Value;
 

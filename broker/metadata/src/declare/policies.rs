@@ -21,7 +21,7 @@ use tracing::info;
 use super::queues::{RACES_MAX, create, raced};
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
-use super::{Declarations, auto_delete, deduplication, exchanges, queue_limits};
+use super::{Declarations, auto_delete, exchanges, queue_limits};
 use crate::cache::refresh::REQUEST_TIMEOUT;
 use crate::events::Event;
 use crate::report::changes::policy_set;

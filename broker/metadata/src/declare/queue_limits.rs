@@ -6,9 +6,6 @@ use bellwether_protocol::client::{DeadLetters, Overflow, QueueLimits, QueueOptio
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::POSITION_MAX;
 use bellwether_protocol::message::{PRIORITY_MAX, TTL_MS_MAX};
-use tokio::time::Instant;
-
-use super::Declarations;
 
 /// Whether a native declaration leaves the delivery limit to the default.
 pub(super) fn has_default_delivery_limit(options: &QueueOptions) -> bool {

@@ -32,7 +32,7 @@ impl Declarations {
     /// Sets an operator policy, or changes the limits that the parameter names.
     ///
     /// # Errors
-    /// The value is invalid, a live broker is too old, or the coordinator is unreachable.
+    /// The value is invalid, or the coordinator is unreachable.
     pub async fn put_limit_parameter(
         &self,
         host: &VirtualHost,

@@ -36,7 +36,7 @@ impl Declarations {
     /// Like [`Declarations::change_user`], and reports what changed, or in a dry run what would.
     ///
     /// # Errors
-    /// The change is invalid, a live broker is too old for it, or the coordinator is unreachable.
+    /// The change is invalid, or the coordinator is unreachable.
     pub async fn put_user(
         &self,
         user: &UserName,

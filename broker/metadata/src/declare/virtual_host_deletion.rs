@@ -133,7 +133,7 @@ impl Declarations {
     /// Marks a virtual host as being deleted, unless it already is. Returns whether it exists.
     ///
     /// # Errors
-    /// It is the default virtual host, a live broker is too old, or the coordinator is unreachable.
+    /// It is the default virtual host, or the coordinator is unreachable.
     pub async fn begin_virtual_host_deletion(&self, host: &VirtualHost) -> Result<bool, ErrorBody> {
         if *host == VirtualHost::default() {
             let text = "the default virtual host / cannot be deleted; delete its queues instead";

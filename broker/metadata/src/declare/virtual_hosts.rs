@@ -33,8 +33,7 @@ impl Declarations {
     /// Adds a virtual host, or replaces its options if there are any.
     ///
     /// # Errors
-    /// An option is invalid, the virtual host is being deleted, a live broker is too old, or the
-    /// coordinator is unreachable.
+    /// An option is invalid, the virtual host is being deleted, or the coordinator is unreachable.
     pub async fn put_virtual_host(
         &self,
         host: &VirtualHost,

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
+use bellwether_coordinator::records::{QueueDefinition, QueueState};
 use bellwether_protocol::client::AffectedQueues;
 use bellwether_protocol::client::stats::BrokerConditions;
 use bellwether_protocol::ids::{BrokerId, QueueId};

@@ -1,9 +1,7 @@
 //! Queues whose bindings fill several pages.
 
 use bellwether_coordinator::coordinator::{Document, Path};
-use bellwether_coordinator::records::{
-    self, BINDINGS_BYTES_MAX, BindingsRecord, ClusterRecord, FORMAT_PREVIOUS,
-};
+use bellwether_coordinator::records::{self, BINDINGS_BYTES_MAX, BindingsRecord};
 use futures::future::{join_all, try_join_all};
 
 use super::ephemeral::exclusive;

@@ -1,7 +1,5 @@
 //! The brokers of which a majority decides the cluster time.
 
-use bellwether_coordinator::records::BrokerRecord;
-
 use super::*;
 
 #[tokio::test]

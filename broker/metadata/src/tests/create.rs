@@ -1,10 +1,7 @@
 //! Create-if-absent declarations, and redeclares that the cache answers.
 
-use bellwether_coordinator::records::{
-    AmqpDeclaration, BrokerRecord, ClusterRecord, FORMAT_PREVIOUS, QueueDefinition,
-};
+use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::{DeadLetters, Lifetime, Overflow, QueueLimits};
-use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;
 
 use super::*;
 

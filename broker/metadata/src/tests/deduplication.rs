@@ -1,6 +1,6 @@
 //! Declaring deduplicating queues and exchanges, and queues that earlier releases have declared.
 
-use bellwether_coordinator::records::{AmqpDeclaration, BrokerRecord, QueueDefinition};
+use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::deduplication::Deduplication;
 use serde_json::{Value, json};
 

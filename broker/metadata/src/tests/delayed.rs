@@ -1,9 +1,8 @@
 //! Delayed exchanges with their delay queues, and the declaration of grouped queues.
 
-use bellwether_coordinator::records::{AmqpDeclaration, BrokerRecord};
+use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::client::{Policy, PolicyOptions, QueueLimits};
 use bellwether_protocol::headers::{HeaderValue, Headers};
-use bellwether_protocol::message::{MessageBlock, Properties, Schedule};
 use serde_json::json;
 
 use super::*;

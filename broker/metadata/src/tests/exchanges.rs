@@ -1,10 +1,10 @@
 //! Exchange options and exchange-to-exchange bindings.
 
-use bellwether_coordinator::records::{self, ClusterRecord, ExchangeRecord, FORMAT_PREVIOUS};
+use bellwether_coordinator::records::{self, ExchangeRecord};
 use bellwether_protocol::arguments::Arguments;
-use bellwether_protocol::client::{DeadLetters, QueueLimits};
+use bellwether_protocol::client::QueueLimits;
 use bellwether_protocol::headers::{HeaderValue, Headers};
-use bellwether_protocol::message::{MessageBlock, Properties};
+use bellwether_protocol::message::MessageBlock;
 use bytes::Bytes;
 
 use super::*;
@@ -319,11 +319,6 @@ async fn delivery_limit_of_0_means_unlimited() {
         };
         assert_eq!((created, queue.limits), (made, QueueLimits::default()));
     }
-}
-
-fn with_dead_letters() -> QueueOptions {
-    let dead_letters = DeadLetters { exchange: Some(exchange("lost")), routing_key: None };
-    QueueOptions { dead_letters, ..options(1) }
 }
 
 /// Broker 2 is connected to a lagging ensemble server. If it reported that the exchange still

@@ -1,6 +1,5 @@
 //! Adding and deleting virtual hosts, also while clients declare and other brokers lag.
 
-use bellwether_coordinator::records::BrokerRecord;
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
     AccountUpdate, Grant, Permissions, Policy, PolicyOptions, PutOutcome, VirtualHostOptions,

@@ -1,7 +1,7 @@
 //! `queue list`: queues with their message counts, rates and health.
 
 use bellwether_client::stats::{QueueActivity, QueueQuery, QueueSort, QueueState, QueueStats};
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueSummary, VirtualHost};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError};
 use bellwether_definitions::Queue;
 use clap::Args;
 use serde_json::{Value, json};
@@ -167,6 +167,7 @@ fn to_json(queue: &QueueStats) -> Value {
 pub mod tests {
     use bellwether_client::QueueName;
     use bellwether_client::admin::{Epoch, QueueId};
+    use bellwether_client::{QueueSummary, VirtualHost};
 
     use super::super::grid::Grid;
     use super::*;
@@ -204,23 +205,5 @@ pub mod tests {
         let grid = Grid::new(&COLUMNS, &[unknown, empty]);
         assert_eq!(grid.rows[0][1..9], ["?"; 8]);
         assert_eq!(grid.rows[1][1..9], ["0", "0", "0", "0B", "-", "0", "0", "0"]);
-    }
-
-    #[test]
-    fn the_list_of_an_old_broker_is_filtered_sorted_and_limited() {
-        let mut queues = ["EU-1", "eu-2", "eu-3", "us-1"].map(|name| queue(name).summary);
-        queues[1].in_sync.pop();
-        queues[2].leader = None;
-        let names = |query: &QueueQuery| {
-            let page = without_figures(queues.to_vec(), &VirtualHost::default(), query);
-            listed(page.items.iter().map(|queue| &queue.summary.name))
-        };
-        let mut query = QueueQuery::default();
-        query.name.text = "Eu".to_owned();
-        assert_eq!(names(&query), "EU-1,eu-2,eu-3");
-        (query.sort, query.descending, query.limit) = (QueueSort::State, true, Some(2));
-        assert_eq!(names(&query), "eu-3,eu-2");
-        (query.unhealthy, query.leader) = (true, Some(BrokerId(1)));
-        assert_eq!(names(&query), "eu-2");
     }
 }

@@ -15,7 +15,7 @@ use super::contents::{Contents, SavedQueue, Volume};
 use super::now_ms;
 use super::progress::{Progress, QueueProgress};
 use super::republish::Route;
-use crate::{Console, Failure};
+use crate::Failure;
 
 /// A queue that accepts its part of the backup.
 pub struct Target {
@@ -85,7 +85,7 @@ pub struct Preflight<'a> {
     pub client: &'a Client,
     pub progress: &'a mut Progress,
     pub append: bool,
-    pub console: &'a dyn Console,
+
     /// Collects the ways in which restored queues will differ from the originals.
     pub warnings: &'a mut Vec<String>,
 }

@@ -71,7 +71,6 @@ impl<'a> Restore<'a> {
             client,
             progress: &mut progress,
             append: options.append,
-            console: options.console,
             warnings: &mut warnings,
         };
         let targets = preflight.check(found, there).await?;

@@ -8,7 +8,7 @@ use bellwether_client::admin::{AccountUpdate, Put, UserName, limit};
 use bellwether_coordinator::users::{UserChange, UserRecord};
 use bellwether_definitions::steps::Step;
 use bellwether_definitions::{Kind, Object};
-use bellwether_management::operations::listings::accounts;
+
 use serde_json::Value;
 
 use crate::Failure;

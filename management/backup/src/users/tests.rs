@@ -4,6 +4,8 @@ use bellwether_client::VirtualHost;
 use bellwether_client::admin::{Grant, HashAlgorithm, Password, PasswordHash, Permissions};
 use bellwether_protocol::scram::{ITERATIONS, RANDOM_BYTES};
 
+use bellwether_client::admin::Credentials;
+
 use super::*;
 
 fn record(password: &str, write: &str) -> UserRecord {

@@ -121,8 +121,7 @@ record! {
         limit: Option<u32>,
     }
     added {
-        /// Only connections that have this queue among the last 64 that they published to. Brokers
-        /// before release 0.1.6 ignore it.
+        /// Only connections that have this queue among the last 64 that they published to.
         publishes_to: Option<QueueId>,
     }
 }

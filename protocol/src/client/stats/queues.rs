@@ -29,8 +29,7 @@ record! {
         activity: Option<QueueActivity>,
     }
     added {
-        /// The options in effect, as a JSON object with the keys of RabbitMQ's policies. `None`
-        /// from an older broker.
+        /// The options in effect, as a JSON object with the keys of RabbitMQ's policies.
         effective: Option<String>,
         /// The arguments, policy keys and policies that have no effect on the queue.
         ignored: Vec<IgnoredOption>,
@@ -38,8 +37,7 @@ record! {
         operator_policy: Option<(String, String)>,
         /// An operator has paused the queue's deliveries.
         paused: bool,
-        /// `classic`, `quorum` or `stream`, which may be the virtual host's default. `None` from an
-        /// older broker.
+        /// `classic`, `quorum` or `stream`, which may be the virtual host's default.
         queue_type: Option<String>,
     }
 }

@@ -57,7 +57,7 @@ pub enum ReportRequest {
         /// The previous report's `next`, or 0.
         from: u64,
     },
-    /// Like `Clients`, as which an older broker reads it, when only the first rows are needed.
+    /// Like `Clients`, when only the first rows are needed.
     FirstClients {
         /// What to list.
         kind: ClientKind,

@@ -480,14 +480,26 @@ fn responses() -> Vec<(&'static str, Response)> {
             }),
         ),
         ("BlockedTransfers", Response::BlockedTransfers(vec![super::stats::blocked_transfer()])),
-        ("BrokerConditions", Response::BrokerConditions(super::stats::broker_conditions())),
-        ("BrokerConditionsWithOpenPorts", Response::BrokerConditions(super::stats::open_ports())),
+        (
+            "BrokerConditions",
+            Response::BrokerConditions(Box::new(super::stats::broker_conditions())),
+        ),
+        (
+            "BrokerConditionsWithOpenPorts",
+            Response::BrokerConditions(Box::new(super::stats::open_ports())),
+        ),
         (
             "BrokerConditionsWithLoweredMinIsr",
-            Response::BrokerConditions(super::stats::lowered_min_isr()),
+            Response::BrokerConditions(Box::new(super::stats::lowered_min_isr())),
         ),
-        ("BrokerConditionsWithRackFloor", Response::BrokerConditions(super::stats::rack_floor())),
-        ("BrokerConditionsWithLeftBehind", Response::BrokerConditions(super::stats::left_behind())),
+        (
+            "BrokerConditionsWithRackFloor",
+            Response::BrokerConditions(Box::new(super::stats::rack_floor())),
+        ),
+        (
+            "BrokerConditionsWithLeftBehind",
+            Response::BrokerConditions(Box::new(super::stats::left_behind())),
+        ),
         (
             "PeerReport",
             Response::PeerReport(PeerReport {
@@ -496,8 +508,14 @@ fn responses() -> Vec<(&'static str, Response)> {
                 is_unregistered: false,
             }),
         ),
-        ("BrokerConditionsInAnUpgrade", Response::BrokerConditions(super::stats::upgrading())),
-        ("BrokerConditionsWithRetyped", Response::BrokerConditions(super::stats::retyped())),
+        (
+            "BrokerConditionsInAnUpgrade",
+            Response::BrokerConditions(Box::new(super::stats::upgrading())),
+        ),
+        (
+            "BrokerConditionsWithRetyped",
+            Response::BrokerConditions(Box::new(super::stats::retyped())),
+        ),
         ("UpgradeFinalized", Response::UpgradeFinalized { previous: 7, format: 8 }),
         ("ProducerAttached", Response::ProducerAttached { routes: false }),
         ("ProducerAttachedTold", Response::ProducerAttached { routes: true }),

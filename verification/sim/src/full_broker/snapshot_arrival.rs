@@ -20,8 +20,8 @@ use crate::random::Random;
 const BATCHES_PER_PART: usize = 4;
 /// The percentage of parts before which a slow transfer fails.
 const FAILURE_PERCENT: u64 = 4;
-/// One leader in this many cannot skip, like a release before 0.1.2.
-const OLD_LEADER_EVERY: u64 = 4;
+/// One leader in this many refuses to skip.
+const REFUSING_LEADER_EVERY: u64 = 4;
 
 /// The snapshots that a process has received.
 #[derive(Default)]
@@ -55,7 +55,7 @@ impl FullBroker {
     pub(super) fn continue_arrival(&mut self) {
         let Some((fetch, mut batches)) = self.arrivals.slow.take() else { return };
         let (latest, needed_from) = self.asked.lock().fetch.clone();
-        if fetch == latest && !fetch.is_multiple_of(OLD_LEADER_EVERY) {
+        if fetch == latest && !fetch.is_multiple_of(REFUSING_LEADER_EVERY) {
             batches.retain(|batch| batch.end() > needed_from.get());
         }
         if Random::new(fetch << 32 | batches.len() as u64).chance(FAILURE_PERCENT) {

@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn surviving_messages_keep_their_ids_and_reused_offsets_get_higher_ones() {
         let mut ids = LinkIds::default();
-        assert_eq!(ids_of(&ids, 0..3), [1, 2, 3], "the ids of release 0.1.4");
+        assert_eq!(ids_of(&ids, 0..3), [1, 2, 3]);
         ids.update(starts(&[(0, 0), (2, 3)]), None);
         let before = ids_of(&ids, 0..9);
         assert_eq!(before[..3], [1, 2, 3]);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bellwether_protocol::client::{ConsumerHistory, RequeueCause, Settlement};
 use bellwether_protocol::deduplication::may_have_marks;
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerIncarnation, ConsumerHandle, Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::names::QueueKind;
@@ -23,7 +23,7 @@ use super::keyed::KeyedDeliveries;
 use super::marks::DeliveryRef;
 use crate::relay::connection::{RelayConnection, RelayConsumer};
 use crate::relay::state::{AttachmentId, Event, Output, SubscriptionState};
-use crate::relay::{Relay, SubscribeOptions, Taken, retry};
+use crate::relay::{Relay, SubscribeOptions, Taken};
 
 /// The most bytes that may be in transit to one subscription or waiting to be taken.
 const WINDOW_BYTES: u64 = 1024 * 1024;

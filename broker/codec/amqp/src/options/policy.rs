@@ -68,8 +68,8 @@ impl PolicySettings {
         self.named.iter().find(|spec| !spec.is_policy_key_of(kind)).map(|spec| spec.key)
     }
 
-    /// The nearest valid native options. They are stored beside the definition, for native clients
-    /// and older brokers. This conversion is a stored format: see [`PolicySettings::of`].
+    /// The nearest valid native options. They are stored beside the definition, for native
+    /// clients. This conversion is a stored format: see [`PolicySettings::of`].
     #[must_use]
     pub fn stored_options(&self) -> PolicyOptions {
         let dead_letters = Some(self.settings.dead_letters()).filter(|dead| {

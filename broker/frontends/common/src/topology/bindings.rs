@@ -6,7 +6,6 @@ use bellwether_amqp::{Exception, Method, ReplyCode, Table, binding_arguments};
 use bellwether_protocol::arguments::Arguments;
 use bellwether_protocol::client::{Binding, Destination, Request};
 use bellwether_protocol::error::ErrorCode;
-use bellwether_protocol::federation::BOUND_FROM;
 
 use super::Client;
 use super::exchanges::named_exchange;

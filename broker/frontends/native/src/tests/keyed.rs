@@ -4,7 +4,6 @@ use bellwether_cluster::metadata::test_support::options;
 use bellwether_protocol::client::{
     AmqpRequest, Binding, ExchangeKind, Overflow, QueueLimits, QueueOptions,
 };
-use bellwether_protocol::message::Properties;
 use bellwether_routing::Route;
 
 use super::*;

@@ -1,6 +1,5 @@
 //! Limits and operator policies, from their put to their effect on queues.
 
-use bellwether_coordinator::records::BrokerRecord;
 use bellwether_protocol::names::ParameterName;
 use futures::future::join_all;
 use serde_json::json;

@@ -146,7 +146,7 @@ impl ReplicatedLog {
             .check_messages(self, ctx, publish)
             .map_err(|error| retryable_for_amqp(error, publish.producer.as_ref()))?;
         match &publish.ids {
-            Some(ids) => self.check_ids(ids, &publish.messages),
+            Some(ids) => self.check_ids(ctx, ids, &publish.messages),
             None => Ok(()),
         }
     }

@@ -80,6 +80,7 @@ impl ReplicatedLog {
     /// stream cannot remember.
     pub(super) fn check_ids(
         &self,
+        ctx: &ShardContext,
         ids: &PublishingIds,
         messages: &MessageBlock,
     ) -> Result<(), ErrorBody> {

@@ -175,7 +175,7 @@ impl ReplicatedLog {
 
     /// Appends a `Consumers` record if the consumers differ from those in the log.
     pub fn log_consumers(&mut self, ctx: &mut ShardContext, presence: Presence) {
-        let attached = self.loggable_consumers(ctx, presence);
+        let attached = self.loggable_consumers(presence);
         if let Some(record) = attached.and_then(|attached| self.machine.log_consumers(attached)) {
             self.append(ctx, &record);
         }
@@ -183,7 +183,7 @@ impl ReplicatedLog {
 
     /// The consumers that are present, or may still return from the previous leader. `None` while
     /// the latter are unknown, or while nothing may be logged.
-    pub fn loggable_consumers(&self, ctx: &ShardContext, presence: Presence) -> Option<Attached> {
+    pub fn loggable_consumers(&self, presence: Presence) -> Option<Attached> {
         if !self.is_serving() || !self.may_append() || !self.logs_consumers() {
             return None;
         }

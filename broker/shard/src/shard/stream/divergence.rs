@@ -13,7 +13,7 @@ use bellwether_protocol::stream::ReadProgress;
 pub(super) fn shared_end(starts: &[(Epoch, Offset)], progress: &ReadProgress) -> Option<Offset> {
     let end_of = |index: usize| starts.get(index + 1).map(|(_, start)| *start);
     let Some(lineage) = &progress.lineage else {
-        // Before release 0.1.5, a reader knows only its last epoch.
+        // A client may state only its last epoch.
         let found = starts.binary_search_by_key(&progress.epoch, |(epoch, _)| *epoch);
         return found.map_or(Some(Offset(0)), end_of);
     };

@@ -93,7 +93,7 @@ impl Service for Stream {
     fn prepare_handover(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         if log.is_serving() && log.may_append() {
             self.cursors.store(log, ctx, &mut self.readers);
-            let attached = log.loggable_consumers(ctx, self.presence());
+            let attached = log.loggable_consumers(self.presence());
             if let Some(record) = attached.and_then(|attached| log.machine().seal(attached)) {
                 log.append(ctx, &record);
             }

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bellwether_coordinator::records::FEATURE_LEVEL;
 use bellwether_protocol::client::Settlement;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::Seq;

@@ -13,7 +13,6 @@ use super::relayed::{CANCELLED, Inbox, PUSH, prefetch};
 use super::takeover::live;
 use super::*;
 use crate::shard::input::MessageSelector;
-use crate::test_support::record;
 
 const EARLIER: Epoch = Epoch(EPOCH.0 - 1);
 const LATER: Epoch = Epoch(EPOCH.0 + 1);

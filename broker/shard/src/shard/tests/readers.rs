@@ -206,22 +206,20 @@ async fn only_a_topic_log_is_trimmed_to_its_snapshot_cursor() {
 
 #[tokio::test]
 async fn delete_counts_and_standby_wait_for_the_readers_of_the_previous_leader() {
-    for is_current in [true, false] {
-        let mut stream = Served::stream(4, is_current).await;
-        stream.read(reader(1, 2)).await;
-        stream.fail_over().await;
-        assert_eq!(stream.delete_if_unused(), Some(ErrorCode::NotLeader));
-        let counts = stream.request_counts(false, false).try_recv().unwrap();
-        assert_eq!(counts.unwrap_err().code, ErrorCode::NotLeader);
-        let standby = stream.read(reader(2, 9)).await;
-        stream.run_for(9_000).await;
+    let mut stream = Served::stream(4).await;
+    stream.read(reader(1, 2)).await;
+    stream.fail_over().await;
+    assert_eq!(stream.delete_if_unused(), Some(ErrorCode::NotLeader));
+    let counts = stream.request_counts(false, false).try_recv().unwrap();
+    assert_eq!(counts.unwrap_err().code, ErrorCode::NotLeader);
+    let standby = stream.read(reader(2, 9)).await;
+    stream.run_for(9_000).await;
 
-        let active = stream.read(reader(1, 3).returning(0..2, None)).await;
-        assert_eq!(active.take(), [2], "a reader does not wait for the takeover");
-        stream.all_relays_answer().await;
-        assert_eq!((standby.take(), stream.counts()), (vec![], (4, 2)));
-        assert_eq!(stream.delete_if_unused(), Some(ErrorCode::InUse));
-    }
+    let active = stream.read(reader(1, 3).returning(0..2, None)).await;
+    assert_eq!(active.take(), [2], "a reader does not wait for the takeover");
+    stream.all_relays_answer().await;
+    assert_eq!((standby.take(), stream.counts()), (vec![], (4, 2)));
+    assert_eq!(stream.delete_if_unused(), Some(ErrorCode::InUse));
 }
 
 #[tokio::test]

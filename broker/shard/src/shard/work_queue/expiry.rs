@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bellwether_log::Record;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::OffsetRange;
-use bellwether_protocol::message::{ASKING_MESSAGES_MAX, MessageBlock, PRIORITY_MAX};
+use bellwether_protocol::message::{ASKING_MESSAGES_MAX, MessageBlock};
 use bellwether_queue::DEADLINES_MAX;
 
 use crate::shard::context::ShardContext;

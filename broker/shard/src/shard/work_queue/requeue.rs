@@ -2,7 +2,6 @@
 
 use bellwether_log::{Record, RemovalReason};
 use bellwether_protocol::ids::Offset;
-use bellwether_queue::merged;
 
 use crate::shard::context::ShardContext;
 use crate::shard::log::ReplicatedLog;

@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use bellwether_log::{Record, SettleKind};
 use bellwether_protocol::client::{RequeueCause, Settlement};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::headers::find_header;
 use bellwether_protocol::ids::{Offset, OffsetRange};

@@ -110,7 +110,7 @@ impl Service for WorkQueue {
     /// handover fails, the next `Consumers` record lifts the seal.
     fn prepare_handover(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         self.settles.append(log, ctx);
-        let Some(attached) = log.loggable_consumers(ctx, self.presence(log, ctx.now)) else {
+        let Some(attached) = log.loggable_consumers(self.presence(log, ctx.now)) else {
             return;
         };
         self.consumers.recall_all_unsent(log);
