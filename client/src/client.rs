@@ -143,7 +143,7 @@ impl Client {
     }
 
     /// Deletes a queue conditionally. With `if_unused` it must have no consumers, and with
-    /// `if_empty` no messages.
+    /// `if_empty` no messages, not even unsettled ones.
     ///
     /// # Errors
     /// Returns [`DeleteError`]. Its `outcome` tells whether the operation definitely had no effect.

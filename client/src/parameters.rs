@@ -69,7 +69,8 @@ impl Client {
         Ok(self.change_parameter(request).await? != PutOutcome::Unchanged)
     }
 
-    /// Restarts a shovel, or all links of an upstream. Returns whether the parameter exists.
+    /// Restarts a shovel, or all links of an upstream, and starts them if they are stopped. Returns
+    /// whether the parameter exists.
     ///
     /// # Errors
     /// Returns [`ManageError`].

@@ -20,7 +20,7 @@ use bellwether_protocol::federation::{
 };
 use tokio::time::{Instant, timeout};
 
-use crate::client::{AmqpError, Connection};
+use crate::client::{AmqpError, Connection, Emptiness, QueueCounts};
 use crate::dial::Context;
 use crate::{FederatedExchange, Host, Kind, Link, LocalExchange, ShovelSource, Uri};
 
@@ -85,14 +85,17 @@ async fn delete_all(cx: &Context<'_>, uri: &Uri, backlog: Backlog) -> Result<(),
     let is_needed = match backlog {
         Backlog::Delete => false,
         Backlog::KeepReturned => true,
-        Backlog::Keep => match connection.counts(&queue).await {
-            Ok(counts) => counts.messages > 0 || counts.consumers > 0,
+        Backlog::Keep => match may_have_messages(&mut connection, &queue).await {
+            Ok(found) => found,
             Err(error) if error.is_missing_queue() => false,
             Err(error) => return Err(error),
         },
     };
     if is_needed {
-        tracing::warn!(?queue, "a link's queue stays at its source, because messages wait in it");
+        tracing::warn!(
+            ?queue,
+            "a link's queue stays at its source, because messages may wait in it"
+        );
     } else {
         // A message may still be on its way. RabbitMQ's quorum queues do not support `if_empty`.
         let if_empty =
@@ -103,6 +106,21 @@ async fn delete_all(cx: &Context<'_>, uri: &Uri, backlog: Backlog) -> Result<(),
     }
     connection.close().await;
     Ok(())
+}
+
+/// Whether the queue has messages or consumers, or cannot show that it has none. A message that the
+/// check takes is requeued when the connection closes.
+async fn may_have_messages(connection: &mut Connection, queue: &str) -> Result<bool, AmqpError> {
+    let is_used = |counts: QueueCounts| counts.messages > 0 || counts.consumers > 0;
+    if is_used(connection.counts(queue).await?) {
+        return Ok(true);
+    }
+    connection.body_bytes_max = 0;
+    match connection.check_empty(queue).await? {
+        // A false count also hides the consumers, which may hold messages.
+        Emptiness::Empty => Ok(is_used(connection.counts(queue).await?)),
+        Emptiness::NotEmpty(_) | Emptiness::Unknown => Ok(true),
+    }
 }
 
 /// Declares the upstream exchange like the local one, unless it exists. Without current bindings,

@@ -8,7 +8,7 @@ use bellwether_amqp::{LINK_CAPABILITY, Method};
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use tokio::time::Instant;
 
-use crate::client::{AmqpError, Connection, Delivery, Event};
+use crate::client::{AmqpError, Connection, Delivery, Emptiness, Event};
 use crate::consumer::Consumer;
 use crate::dial::{Context, ensure_queue};
 use crate::intake::{Action, Demand, Intake, Phase, Resize};
@@ -117,6 +117,24 @@ impl Source {
         self.needs_stream_offset = is_stream && !self.is_native;
         self.lacks_bookmark =
             is_stream && self.is_native && bookmark.is_none() && !self.consumer.starts_at_offset();
+        Ok(())
+    }
+
+    /// Makes sure that `backlog` is no false 0, with which a shovel would finish at once.
+    pub async fn check_backlog(&mut self) -> Result<(), AmqpError> {
+        if self.backlog > 0 || self.needs_stream_offset {
+            return Ok(());
+        }
+        let queue = &self.consumer.queue.name;
+        match self.connection.check_empty(queue).await? {
+            Emptiness::Empty => {}
+            // The next connection counts again.
+            Emptiness::NotEmpty(_) => {
+                return Err(AmqpError::Lost("it counted 0 in a queue with messages".to_owned()));
+            }
+            // The refusal has passed through the queue's log, so the queue has a leader now.
+            Emptiness::Unknown => self.backlog = self.connection.counts(queue).await?.messages,
+        }
         Ok(())
     }
 

@@ -45,7 +45,7 @@ enum QueueCommand {
         /// Delete only if the queue has no consumers
         #[arg(long)]
         if_unused: bool,
-        /// Delete only if the queue has no messages. Unacked ones count only in a native queue
+        /// Delete only if the queue has no messages, not even unacked ones
         #[arg(long)]
         if_empty: bool,
     },

@@ -178,6 +178,17 @@ fn paused_queue_round_trips() {
     }
 }
 
+#[test]
+fn stopped_link_round_trips() {
+    let documents = documents(include_str!("../../fixtures/tree-format-14-stopped-links.json"));
+    assert_eq!(documents.len(), 1);
+    for (_, document) in documents {
+        let record = ParametersRecord::parse(document.to_string().as_bytes()).unwrap();
+        assert!(record.parameters[0].terms.is_stopped);
+        assert_eq!(serde_json::from_slice::<Value>(&record.to_bytes()).unwrap(), document);
+    }
+}
+
 /// Imported users and policies, and added virtual hosts.
 const FORMAT_8_ACCOUNTS: &str = include_str!("../../fixtures/tree-format-8-accounts.json");
 

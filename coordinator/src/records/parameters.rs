@@ -56,6 +56,9 @@ pub struct LinkTerms {
     pub uses_own_host: bool,
     /// A random id, which tells a one-time copy of a stream from earlier ones of the same name.
     pub copy_id: Option<u32>,
+    /// Its links wait for an operator, because the cluster of a backup may still run the originals.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopped: bool,
 }
 
 impl LinkTerms {

@@ -6,16 +6,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bellwether_client::Client;
-use tokio::time::{Instant, sleep_until};
+use bellwether_protocol::message::MESSAGE_BYTES_MAX;
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::job::{Context, Job, Options, StaleConsumer};
 use crate::plan::Plan;
 use crate::progress::{Progress, QueueState};
-use crate::source::{CONNECTION_NAME, Connection, Source};
+use crate::source::{CONNECTION_NAME, Connection, Emptiness, Source};
 use crate::stream::{Carried, carry_over, copy_turn};
 use crate::target::{NativeTarget, Problem, Room, Target};
-use crate::transfer::{NOT_DELIVERING, Transfer};
+use crate::transfer::{NOT_DELIVERING, Observed, STALL_WARNING, Transfer};
 
 /// The pause before a queue is tried again after a failure, or is checked again for new messages.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,6 +40,8 @@ struct Start {
     bytes_max: usize,
     room: Room,
     other_consumers: u32,
+    /// What the check of a count of 0 has found, if the turn follows one.
+    checked: Option<Emptiness>,
 }
 
 /// Moves the queues of `plan` until all are done or failed, or until `stop` is cancelled and the
@@ -173,12 +176,23 @@ async fn take_turn<T: Target>(
         return Ok(Turn::Transferred);
     }
     connection.body_bytes_max = start.bytes_max;
-    let transferred = Transfer::new(context, connection, job, start.room).run().await;
+    let mut transfer = Transfer::new(context, connection, job, start.room);
+    let must_show_emptiness = matches!(start.checked, Some(Emptiness::Unknown));
+    if let Some(Emptiness::NotEmpty(delivery)) = start.checked {
+        transfer.move_only(delivery);
+    }
+    let transferred = transfer.run().await;
     job.stale_consumer = transferred.is_err().then(|| StaleConsumer {
         others: start.other_consumers,
         gone_by: Instant::now() + 3 * context.source.heartbeat(),
     });
-    transferred.map(|()| Turn::Transferred)
+    match transferred? {
+        Observed::Empty if must_show_emptiness => Ok(Turn::Empty),
+        Observed::Nothing if must_show_emptiness => {
+            Err(unconfirmed_count(job, "its leader does not answer"))
+        }
+        Observed::Messages | Observed::Empty | Observed::Nothing => Ok(Turn::Transferred),
+    }
 }
 
 /// Readies both sides before any message is taken. `None` if there is nothing to move.
@@ -223,12 +237,58 @@ async fn prepare<T: Target>(
     }
     let stays = context.options.follow && !context.is_contended() && !job.is_polled;
     // RabbitMQ updates the count of a stream only every few seconds.
-    if counts.messages == 0 && !stays && !job.queue.is_stream() {
+    let seems_empty = counts.messages == 0 && !stays && !job.queue.is_stream();
+    // With `follow` a false count only delays the queue until its next turn.
+    if seems_empty && context.options.follow {
+        return Ok(None);
+    }
+    let checked = match seems_empty {
+        true => Some(check_empty(context, connection, job).await?),
+        false => None,
+    };
+    if matches!(checked, Some(Emptiness::Empty)) {
         return Ok(None);
     }
     let bytes_max = connection.while_alive(job.target.attach()).await??;
     let room = connection.while_alive(job.target.room()).await??;
-    Ok(Some(Start { bytes_max, room, other_consumers: counts.consumers }))
+    Ok(Some(Start { bytes_max, room, other_consumers: counts.consumers, checked }))
+}
+
+/// Checks a count of 0, on which the exit code rests, and readies the job for what it finds.
+async fn check_empty<T>(
+    context: &Context<'_>,
+    connection: &mut Connection,
+    job: &mut Job<'_, T>,
+) -> Result<Emptiness, Problem> {
+    connection.body_bytes_max = MESSAGE_BYTES_MAX;
+    let limit = context.options.stall_timeout.max(STALL_WARNING);
+    let found = match timeout(limit, connection.check_empty(job.queue.source.as_str())).await {
+        Ok(Ok(found)) => found,
+        Ok(Err(error)) if job.queue.session.is_some() && error.is_missing_queue() => {
+            Emptiness::Empty
+        }
+        Ok(Err(error)) if error.is_transient() => return Err(unconfirmed_count(job, error)),
+        Ok(Err(error)) => return Err(error.into()),
+        Err(_elapsed) => return Err(unconfirmed_count(job, "it does not answer a basic.get")),
+    };
+    match found {
+        Emptiness::Empty => {}
+        Emptiness::NotEmpty(_) => job.progress(context).waiting = 1,
+        // Only a consumer can ask such a queue, and none is auto-delete.
+        Emptiness::Unknown => {
+            job.is_polled = false;
+            connection.open_channel().await?;
+        }
+    }
+    Ok(found)
+}
+
+fn unconfirmed_count<T>(job: &Job<'_, T>, why: impl std::fmt::Display) -> Problem {
+    Problem::Transient(format!(
+        "queue {} may have messages although the source counts none, so check that it has a \
+         leader there: {why}",
+        job.queue.source
+    ))
 }
 
 async fn connect(context: &Context<'_>, due: Instant) -> Result<Connection, Problem> {

@@ -5,7 +5,7 @@ pub use bellwether_shovel::client::{
     TlsOptions as SourceTls, Url as SourceUrl,
 };
 pub(crate) use bellwether_shovel::client::{
-    Connection, Delivery, Event, QueueCounts as SourceCounts,
+    Connection, Delivery, Emptiness, Event, QueueCounts as SourceCounts,
 };
 
 pub(crate) const CONNECTION_NAME: &str = "bellwether migrate";

@@ -42,6 +42,15 @@ enum Intake {
     Closed,
 }
 
+/// What a transfer has learned about its source queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Observed {
+    Messages,
+    /// It delivered nothing, and its leader counted no messages.
+    Empty,
+    Nothing,
+}
+
 pub(crate) struct Transfer<'t, 'a, T: Target> {
     context: &'t Context<'t>,
     connection: &'t mut Connection,
@@ -53,6 +62,8 @@ pub(crate) struct Transfer<'t, 'a, T: Target> {
     /// The source's ready messages: its last count, less the deliveries since.
     ready: u64,
     count_due: Instant,
+    /// The last count was 0, and came from the queue's leader.
+    is_counted_empty: bool,
     began: Instant,
     progressed_at: Instant,
     /// When messages were last acked, which gave the source credit.
@@ -87,6 +98,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
             awaits_reply: false,
             ready,
             count_due: now + COUNT_INTERVAL,
+            is_counted_empty: false,
             began: now,
             progressed_at: now,
             active_at: now,
@@ -99,8 +111,14 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
         }
     }
 
-    pub async fn run(mut self) -> Result<(), Problem> {
-        if !self.job.is_polled {
+    /// Limits the transfer to a message that the channel already holds.
+    pub fn move_only(&mut self, delivery: Delivery) {
+        self.intake = Intake::Closed;
+        self.handle_delivery(delivery);
+    }
+
+    pub async fn run(mut self) -> Result<Observed, Problem> {
+        if !self.job.is_polled && self.intake == Intake::Open {
             let (queue, prefetch) = (self.job.queue.source.as_str(), self.context.options.window);
             let arguments =
                 self.job.target.copied().map_or_else(Table::default, Copied::consumer_arguments);
@@ -114,7 +132,12 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
             false => self.connection.close_channel().await,
         };
         moved?;
-        self.problem.map_or(closed.map_err(Problem::from), Err)
+        self.problem.map_or(closed.map_err(Problem::from), Err)?;
+        Ok(match (self.delivered, self.is_counted_empty) {
+            (1.., _) => Observed::Messages,
+            (0, true) => Observed::Empty,
+            (0, false) => Observed::Nothing,
+        })
     }
 
     async fn move_messages(&mut self) -> Result<(), Problem> {
@@ -171,7 +194,10 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
     fn handle_method(&mut self, method: &Method) {
         match method {
             Method::BasicConsumeOk { .. } => {}
-            Method::QueueDeclareOk { message_count, .. } => {
+            Method::QueueDeclareOk { message_count, consumer_count, .. } => {
+                // This channel's consumer has passed through the queue's log, and a false count
+                // has no consumers.
+                self.is_counted_empty = *message_count == 0 && *consumer_count > 0;
                 self.ready = self.left_at_source((*message_count).into());
                 self.count_due = Instant::now() + COUNT_INTERVAL;
                 if self.ready == 0 && (!self.context.options.follow || self.context.is_contended())

@@ -19,7 +19,9 @@ const NAMED_MAX: usize = 5;
 /// The links that need an operator.
 pub async fn issues(client: &Client) -> Vec<Issue> {
     let mut texts = match tokio::time::timeout(QUERY_TIMEOUT, client.links(None)).await {
-        Ok(Ok(links)) => links.iter().filter_map(problem).collect(),
+        Ok(Ok(links)) => {
+            stopped(&links).into_iter().chain(links.iter().filter_map(problem)).collect()
+        }
         Ok(Err(error)) => vec![format!("The links could not be listed: {error}.")],
         Err(_elapsed) => vec!["The links could not be listed in time.".to_owned()],
     };
@@ -31,7 +33,26 @@ pub async fn issues(client: &Client) -> Vec<Issue> {
     texts.into_iter().map(issue).collect()
 }
 
+/// One issue for all stopped links, without a grace time, because none starts by itself.
+fn stopped(links: &[LinkStats]) -> Option<String> {
+    let mut stopped = links.iter().filter(|link| link.is_stopped);
+    let first = stopped.next()?;
+    let others = match stopped.count() {
+        0 => String::new(),
+        count => format!(", and {count} more"),
+    };
+    Some(format!(
+        "Links from another cluster's backup are stopped: the {first} in virtual host {}{others}. \
+         If that cluster is gone, run `bellwether link start --all-stopped`. Otherwise run \
+         `bellwether link delete --all-stopped`.",
+        first.virtual_host
+    ))
+}
+
 fn problem(link: &LinkStats) -> Option<String> {
+    if link.is_stopped {
+        return None;
+    }
     let lasts = link.state != LinkState::Running && link.activity.as_ref()?.state_ms >= GRACE_MS;
     let host = &link.virtual_host;
     let state = link.state.name();
@@ -54,7 +75,7 @@ pub fn to_json(link: &LinkStats) -> Value {
     json!({
         "id": link.id, "vhost": link.virtual_host.as_str(), "kind": link.kind.name(),
         "name": link.name, "source": end(&link.source), "target": end(&link.target),
-        "broker": link.broker.map(|broker| broker.0), "state": link.state.name(),
+        "broker": link.broker.map(|broker| broker.0), "state": link.state_name(),
         "reason": link.reason, "since_ms": since_ms(link),
         "forwarded": activity.map(|it| it.forwarded),
         "rate": activity.map(|it| it.rate.per_second()),

@@ -24,6 +24,8 @@ const LIST_VIRTUAL_HOSTS: u8 = 103;
 const DELETE_VIRTUAL_HOST: u8 = 104;
 const LIST_POLICY_DETAILS: u8 = 105;
 const GET_VIRTUAL_HOST: u8 = 106;
+/// A broker that cannot stop a link must refuse this put, and would skip a mere trailing field.
+const PUT_STOPPED_PARAMETER: u8 = 139;
 
 const PARAMETERS: u8 = 46;
 const TOKEN_RENEWED: u8 = 78;
@@ -161,7 +163,8 @@ pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) 
         AccountRequest::ListLimits => put_variant(out, LIST_PARAMETERS, &[&false, &true]),
         AccountRequest::ListParameters { secrets } => put_variant(out, LIST_PARAMETERS, &[secrets]),
         AccountRequest::PutParameter { parameter, dry_run } => {
-            put_variant(out, PUT_PARAMETER, &[parameter, dry_run]);
+            let kind = if parameter.is_stopped { PUT_STOPPED_PARAMETER } else { PUT_PARAMETER };
+            put_variant(out, kind, &[parameter, dry_run]);
         }
         AccountRequest::DeleteParameter(component, name) => {
             put_variant(out, DELETE_PARAMETER, &[component, name]);
@@ -205,7 +208,7 @@ pub(super) fn take_account_request(
                 false => AccountRequest::ListParameters { secrets },
             }
         }
-        PUT_PARAMETER => AccountRequest::PutParameter {
+        PUT_PARAMETER | PUT_STOPPED_PARAMETER => AccountRequest::PutParameter {
             parameter: items.next("PutParameter.parameter")?,
             dry_run: items.next("PutParameter.dry_run")?,
         },

@@ -90,10 +90,13 @@ pub struct Parameter {
     /// Whether an upstream's URI without a virtual host means the upstream's own one, and not `/`.
     /// With `None`, a put chooses that for a new upstream, and keeps an existing one's meaning.
     pub uses_own_host: Option<bool>,
+    /// Its links do not run until a restart, or a put without this flag.
+    pub is_stopped: bool,
 }
 
 wire_struct!(Parameter {
-    component, name, value, owner, is_masked, is_imported; progress, is_confined, uses_own_host
+    component, name, value, owner, is_masked, is_imported;
+    progress, is_confined, uses_own_host, is_stopped
 });
 
 impl Parameter {
@@ -110,6 +113,7 @@ impl Parameter {
             progress: None,
             is_confined: false,
             uses_own_host: None,
+            is_stopped: false,
         }
     }
 }

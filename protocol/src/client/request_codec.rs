@@ -328,7 +328,7 @@ impl Wire for Request {
                 Request::AttachReader(Box::new(attach))
             }
             kind @ (96..=99 | 126 | 127) => Request::Amqp(take_amqp_request(&mut items, kind)?),
-            kind @ (46..=49 | 78 | 100..=106) => {
+            kind @ (46..=49 | 78 | 100..=106 | 139) => {
                 Request::Accounts(take_account_request(&mut items, kind)?)
             }
             DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),

@@ -36,6 +36,7 @@ fn listed(stored: &StoredParameter, secrets: bool) -> Option<Parameter> {
     parameter.is_masked = value != stored.value;
     parameter.is_confined = stored.terms.is_confined;
     parameter.uses_own_host = stored.terms.uses_own_host.then_some(true);
+    parameter.is_stopped = stored.terms.is_stopped;
     parameter.progress = saved_progress(stored);
     Some(parameter)
 }
@@ -53,7 +54,11 @@ pub fn admit(
         uses_own_host: uses_own_host(catalog, host, parameter, &value),
         is_confined: is_confined(rights, parameter),
         copy_id: None,
+        is_stopped: parameter.is_stopped,
     };
+    if terms.is_stopped {
+        catalog.require_finalized("a stopped link")?;
+    }
     let link = match parameter.component {
         Component::Shovel => shovel::parse(host, name, &value, terms).map(Some),
         Component::Upstream => {

@@ -6,7 +6,7 @@ use bellwether_cluster::config::LinkHosts;
 use bellwether_cluster::metadata::{Federated, LinkSources};
 use bellwether_coordinator::records::StoredParameter;
 use bellwether_protocol::client::Component;
-use bellwether_protocol::client::stats::{LinkKind, LinkStats};
+use bellwether_protocol::client::stats::{LinkKind, LinkState, LinkStats};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shovel::{Backlog, Kind, Link, Uri};
@@ -19,6 +19,9 @@ use super::{shovel, upstream};
 /// policy asks for the number of queues times the number of upstreams.
 pub(super) const HOST_LINKS_MAX: usize = 1_000;
 const LINKS_MAX: usize = 4_000;
+
+const STOPPED: &str = "it comes from another cluster's backup, and would compete with the original; \
+    start it with `bellwether link start` or delete it";
 
 /// Everything that a plan depends on.
 #[derive(Default, PartialEq)]
@@ -173,7 +176,7 @@ fn planned(
     mut row: LinkStats,
     [remote, local]: [&str; 2],
     stored: &StoredParameter,
-    link: Parsed<Link>,
+    mut link: Parsed<Link>,
 ) -> Planned {
     let id = hash(&[row.virtual_host.as_str(), row.kind.name(), &row.name, remote, local]);
     row.id = format!("{id:016x}");
@@ -181,6 +184,11 @@ fn planned(
         let first = |uris: &[Uri]| uris.first().map(Uri::to_string).unwrap_or_default();
         row.source.uri = first(&link.source);
         row.target.uri = first(targets(link));
+    }
+    // A link that may not run never connects, not even to clean up after its deletion.
+    if stored.terms.is_stopped {
+        (row.is_stopped, row.state) = (true, LinkState::Down);
+        link = Err(STOPPED.to_owned());
     }
     Planned {
         row,

@@ -53,6 +53,21 @@ fn a_policy_chooses_upstreams_by_name_pattern_or_set() {
 }
 
 #[test]
+fn the_links_of_a_stopped_upstream_are_listed_and_may_not_run() {
+    let mut inputs = inputs(key::UPSTREAM_SET, "all", 1);
+    let running = Plan::new(&inputs);
+    Arc::make_mut(&mut inputs.sources[0].parameters).parameters[0].terms.is_stopped = true;
+    let plan = Plan::new(&inputs);
+    assert_eq!(plan.links.len(), 2);
+    for (id, link) in &plan.links {
+        let is_stopped = link.row.name == "east";
+        assert_eq!((link.row.is_stopped, link.link.is_err()), (is_stopped, is_stopped));
+        assert_eq!(link.row.source, running.links[id].row.source);
+        assert!(!plan.has_abandoned(&running.links[id]));
+    }
+}
+
+#[test]
 fn a_lost_broker_moves_only_its_own_links() {
     let queues = 90;
     let about_a_third = queues / 6..queues / 2;

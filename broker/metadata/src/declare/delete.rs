@@ -36,6 +36,7 @@ pub(crate) enum DeleteCondition {
     Unless {
         used: bool,
         not_empty: bool,
+        is_amqp: bool,
     },
     /// The queue is unused and has expired or is auto-delete.
     AutoDelete,
@@ -66,8 +67,37 @@ impl Declarations {
         if_unused: bool,
         if_empty: bool,
     ) -> Result<(), ErrorBody> {
+        let condition =
+            DeleteCondition::Unless { used: if_unused, not_empty: if_empty, is_amqp: false };
+        self.delete_on(host, name, condition).await
+    }
+
+    /// Like [`Declarations::delete_queue`], with AMQP's meaning of `if_empty`.
+    ///
+    /// # Errors
+    /// As for that method.
+    pub async fn delete_queue_for_amqp(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+        if_unused: bool,
+        if_empty: bool,
+    ) -> Result<(), ErrorBody> {
+        let condition =
+            DeleteCondition::Unless { used: if_unused, not_empty: if_empty, is_amqp: true };
+        self.delete_on(host, name, condition).await
+    }
+
+    async fn delete_on(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+        condition: DeleteCondition,
+    ) -> Result<(), ErrorBody> {
         // Without a leader, nobody can tell whether a condition holds.
-        let stopped = self.permit_if_stopped(host, name).filter(|_| !if_unused && !if_empty);
+        let is_unconditional =
+            matches!(condition, DeleteCondition::Unless { used: false, not_empty: false, .. });
+        let stopped = self.permit_if_stopped(host, name).filter(|_| is_unconditional);
         let queue = match &stopped {
             Some((queue, _)) => *queue,
             None => self.catalog.led_here(host, name)?,
@@ -78,7 +108,6 @@ impl Declarations {
         let (result_tx, decided) = oneshot::channel();
         let (declarations, tombstone) = (self.clone(), tombstone(queue, host, name));
         // Run every step in a separate task, because the caller may be dropped at any point.
-        let condition = DeleteCondition::Unless { used: if_unused, not_empty: if_empty };
         match stopped {
             Some((_, permit)) => {
                 tokio::spawn(declarations.execute_delete(tombstone, permit, result_tx))
@@ -113,8 +142,11 @@ impl Declarations {
         let (reply, prepared) = oneshot::channel();
         let shard = self.catalog.shards().shard_of(queue);
         let prepare = match condition {
-            DeleteCondition::Unless { used: if_unused, not_empty: if_empty } => {
-                ShardInput::PrepareDelete { queue, if_unused, if_empty, reply }
+            DeleteCondition::Unless { used: if_unused, not_empty: if_empty, is_amqp } => {
+                match is_amqp {
+                    true => ShardInput::PrepareAmqpDelete { queue, if_unused, if_empty, reply },
+                    false => ShardInput::PrepareDelete { queue, if_unused, if_empty, reply },
+                }
             }
             DeleteCondition::AutoDelete => ShardInput::PrepareAutoDelete { queue, reply },
         };

@@ -31,18 +31,14 @@ pub enum ParameterChange {
         progress: Option<ShovelProgress>,
         terms: LinkTerms,
     },
+    /// Also starts stopped links.
     Restart,
     /// Gives a shovel's progress to `runner`, if the shovel still has this revision.
-    Claim {
-        revision: u64,
-        runner: u64,
-    },
+    Claim { revision: u64, runner: u64 },
     /// Fails with `Stale` if another runner has claimed the progress.
     Advance(ShovelProgress),
     /// With a revision, a parameter that has been replaced since stays.
-    Delete {
-        revision: Option<u64>,
-    },
+    Delete { revision: Option<u64> },
 }
 
 struct Edit<'a> {
@@ -124,11 +120,15 @@ impl Edit<'_> {
             ParameterChange::Put { value, owner, terms, .. } => {
                 // The target must still recognize what this shovel has sent it (G19).
                 let terms = LinkTerms { copy_id: stored.terms.copy_id, ..*terms };
-                if stored.value == *value && stored.owner == *owner && stored.terms == terms {
+                let is_same_link = stored.value == *value
+                    && stored.owner == *owner
+                    && LinkTerms { is_stopped: terms.is_stopped, ..stored.terms } == terms;
+                if is_same_link && stored.terms.is_stopped == terms.is_stopped {
                     return None;
                 }
                 let mut replacement = self.to_stored()?;
-                replacement.progress = inherited(stored, &replacement);
+                replacement.progress =
+                    if is_same_link { stored.progress } else { inherited(stored, &replacement) };
                 replacement.terms = terms;
                 *stored = replacement;
             }
@@ -137,6 +137,7 @@ impl Edit<'_> {
                     return None;
                 }
                 stored.revision = self.revision;
+                stored.terms.is_stopped = false;
             }
             ParameterChange::Claim { revision, runner } => {
                 if stored.revision != *revision {
@@ -273,6 +274,16 @@ mod tests {
             let expected =
                 ShovelProgress { stream_offset, stream_checksum, ..ShovelProgress::default() };
             assert_eq!(all[0].progress.unwrap_or_default(), expected);
+        }
+    }
+
+    #[test]
+    fn a_restart_or_an_equal_put_starts_a_stopped_shovel_with_its_progress() {
+        for start in [edit(ParameterChange::Restart), define("amqp://ann:iris@east", "log")] {
+            let mut all = advanced_by(FIRST_RUNNER);
+            (all[0].terms.is_stopped, all[0].revision) = (true, OTHER_REVISION);
+            assert_eq!(start.apply(&mut all), Some(PutOutcome::Updated));
+            assert_eq!(all, advanced_by(FIRST_RUNNER));
         }
     }
 

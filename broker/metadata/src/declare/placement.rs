@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bellwether_coordinator::placement::place_among;
 use bellwether_coordinator::records::{
-    BrokerRecord, Election, LeaderHistory, QueueBehavior, QueueDefinition, QueueState, Trigger,
-    UnknownFields,
+    BrokerRecord, Election, LeaderHistory, QueueBehavior, QueueDefinition, QueueState,
+    REPLICAS_DEFAULT, Trigger, UnknownFields,
 };
 use bellwether_protocol::client::QueueOptions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -14,7 +14,7 @@ use bellwether_protocol::names::{QueueName, VirtualHost};
 
 use super::queues::now_ms;
 use super::{Declarations, queue_limits};
-use crate::cache::tree::PlacementCandidates;
+use crate::cache::tree::{PlacementCandidates, Tree};
 
 /// The definition and initial state of a queue that is about to be created.
 pub struct Plan {
@@ -43,7 +43,7 @@ impl Declarations {
         let definition = definition(id, host, name, options);
         let mut effective = definition.clone();
         effective.behavior.replication = tree.replication_settings();
-        let (replicas, min_isr) = effective.replication();
+        let (replicas, requested_min_isr) = effective.replication();
         let options = &QueueOptions { replicas, ..options.clone() };
         let chosen = place_among(id, &candidates.brokers, replicas, &siblings);
         let records: Vec<&Arc<BrokerRecord>> =
@@ -51,6 +51,16 @@ impl Declarations {
         let found = u8::try_from(records.len()).expect("at most REPLICAS_MAX were requested");
         let warning =
             check_broker_count(options, found, &candidates)?.filter(|_| !tree.is_standalone);
+        let min_isr = options.min_isr.unwrap_or_else(|| {
+            // A majority of the requested count could leave no tolerance for a failure.
+            majority(found).max(min_isr_floor(&tree, replicas)).min(requested_min_isr)
+        });
+        let waits = (min_isr > found).then(|| {
+            format!(
+                "min_isr is {min_isr}, so the queue confirms nothing until more of the cluster's \
+                 brokers are back"
+            )
+        });
         let lost = options.dead_letters.exchange.as_ref().filter(|exchange| {
             !exchange.is_default() && tree.routing.exchange(host, exchange).is_none()
         });
@@ -62,7 +72,7 @@ impl Declarations {
             "min-racks is 2, so the queue confirms nothing until it has a replica in a second rack"
                 .to_owned()
         });
-        let warnings = warning.into_iter().chain(paused).chain(lost);
+        let warnings = warning.into_iter().chain(waits).chain(paused).chain(lost);
         let warning = warnings.reduce(|one, other| format!("{one}; {other}"));
         let Some(first) = records.first() else {
             return Err(ErrorBody::not_done(
@@ -77,9 +87,7 @@ impl Declarations {
                 .iter()
                 .map(|record| Member { broker: record.incarnation.broker, store: record.store })
                 .collect(),
-            // Default to a majority of the replicas actually placed. A majority of the requested
-            // count could leave no tolerance for a failure.
-            min_isr: options.min_isr.unwrap_or(majority(found).min(min_isr)),
+            min_isr,
             replicas: chosen,
             given_up: Vec::new(),
             history: Box::new(LeaderHistory::default().with_election(Election {
@@ -132,6 +140,17 @@ pub fn definition(
 /// The requested `min_isr`, or a majority of the replicas.
 pub fn min_isr(options: &QueueOptions) -> u8 {
     options.min_isr.unwrap_or(majority(options.replicas))
+}
+
+/// The `min_isr` of a default queue that was declared while all brokers were live. An outage must
+/// not make a new queue confirm on fewer disks than that (G1), unless it asks for fewer replicas.
+fn min_isr_floor(tree: &Tree, replicas: u8) -> u8 {
+    if tree.is_standalone || replicas < REPLICAS_DEFAULT {
+        return 1;
+    }
+    let default_replicas = tree.replication_settings().default_replicas;
+    let brokers = u8::try_from(tree.replica_capacity()).unwrap_or(u8::MAX);
+    majority(brokers).min(default_replicas.div_ceil(2))
 }
 
 fn majority(replicas: u8) -> u8 {

@@ -41,6 +41,7 @@ mod explain;
 mod large_writes;
 mod leftovers;
 mod lifetimes;
+mod outages;
 mod readiness;
 mod routing_keys;
 mod upgrade;

@@ -84,14 +84,23 @@ impl Shard {
                 queues.into_iter().for_each(|queue| self.end_reply_queue(queue));
             }
             ShardInput::PrepareDelete { queue, if_unused, if_empty, reply } => {
-                self.prepare_delete(
-                    queue,
-                    DeleteRequest { if_unused, if_empty, automatic: false, reply },
-                );
+                let request =
+                    DeleteRequest { if_unused, if_empty, automatic: false, is_amqp: false, reply };
+                self.prepare_delete(queue, request);
+            }
+            ShardInput::PrepareAmqpDelete { queue, if_unused, if_empty, reply } => {
+                let request =
+                    DeleteRequest { if_unused, if_empty, automatic: false, is_amqp: true, reply };
+                self.prepare_delete(queue, request);
             }
             ShardInput::PrepareAutoDelete { queue, reply } => {
-                let request =
-                    DeleteRequest { if_unused: true, if_empty: false, automatic: true, reply };
+                let request = DeleteRequest {
+                    if_unused: true,
+                    if_empty: false,
+                    automatic: true,
+                    is_amqp: false,
+                    reply,
+                };
                 self.prepare_delete(queue, request);
             }
             ShardInput::DeleteDecided { queue, epoch, deleted } => {

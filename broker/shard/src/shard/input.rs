@@ -115,6 +115,14 @@ pub enum ShardInput {
         if_empty: bool,
         reply: oneshot::Sender<Result<DeletePermit, ErrorBody>>,
     },
+    /// Like `PrepareDelete`, for an AMQP client, whose `if_empty` ignores the unacked messages of a
+    /// classic queue.
+    PrepareAmqpDelete {
+        queue: QueueId,
+        if_unused: bool,
+        if_empty: bool,
+        reply: oneshot::Sender<Result<DeletePermit, ErrorBody>>,
+    },
     /// Like `PrepareDelete`, for an auto-delete. Succeeds only if the queue is still unused.
     PrepareAutoDelete { queue: QueueId, reply: oneshot::Sender<Result<DeletePermit, ErrorBody>> },
     /// Replies with those of the queues that have no data here that could reappear after a restart.

@@ -46,7 +46,8 @@ struct Partial {
     received: Vec<u8>,
 }
 
-/// A server queue's counts. Unacked messages are not included.
+/// A server queue's counts. Unacked messages are not included, and 0 messages prove nothing without
+/// [`Connection::check_empty`].
 #[derive(Clone, Copy, Debug)]
 pub struct QueueCounts {
     pub messages: u64,
@@ -221,8 +222,12 @@ impl Connection {
                 }
             }
         };
-        let timed_out = |_| AmqpError::Lost(format!("no reply within {REPLY_TIMEOUT:?}"));
-        tokio::time::timeout(REPLY_TIMEOUT, reply).await.map_err(timed_out)?
+        tokio::time::timeout(REPLY_TIMEOUT, reply).await.map_err(|_| no_reply())?
+    }
+
+    /// The answer to a `basic.get`.
+    pub(super) async fn reply_or_delivery(&mut self) -> Result<Event, AmqpError> {
+        tokio::time::timeout(REPLY_TIMEOUT, self.event(true)).await.map_err(|_| no_reply())?
     }
 
     /// The next event. Without `reads`, only sends output and heartbeats. Cancel-safe.
@@ -341,4 +346,8 @@ impl Connection {
         let complete = self.partial.take_if(|partial| partial.missing == Some(0));
         Ok(complete.map(|partial| Event::Delivery(partial.delivery)))
     }
+}
+
+fn no_reply() -> AmqpError {
+    AmqpError::Lost(format!("no reply within {REPLY_TIMEOUT:?}"))
 }

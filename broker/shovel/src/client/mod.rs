@@ -3,6 +3,7 @@
 
 mod connection;
 mod delivery;
+mod emptiness;
 mod handshake;
 mod transport;
 mod url;
@@ -22,6 +23,7 @@ use bellwether_tls::{client_config, explain, roots, system_roots};
 pub use connection::{Connection, Event, QueueCounts};
 pub use delivery::Delivery;
 pub(crate) use delivery::as_text;
+pub use emptiness::Emptiness;
 pub(crate) use handshake::Login;
 pub use handshake::Server;
 pub use transport::Socket;

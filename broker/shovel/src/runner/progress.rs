@@ -16,15 +16,18 @@ impl Runner<'_> {
             .await?
             .map_err(Failure::Source)?;
         let Kind::Shovel(shovel) = &self.cx.link.kind else { return Ok(()) };
+        if shovel.delete_after != DeleteAfter::Never || source.needs_stream_offset {
+            self.ledger.claim(self.cx.host).await.map_err(Failure::Store)?;
+        }
+        let Progress { remaining, bookmark } = self.ledger.progress;
+        if shovel.delete_after == DeleteAfter::QueueLength && remaining.is_none() {
+            keep_alive(&mut self.target, source.check_backlog()).await?.map_err(Failure::Source)?;
+        }
         let initial_count = match shovel.delete_after {
             DeleteAfter::Never => None,
             DeleteAfter::QueueLength => Some(source.backlog),
             DeleteAfter::Messages(count) => Some(count),
         };
-        if initial_count.is_some() || source.needs_stream_offset {
-            self.ledger.claim(self.cx.host).await.map_err(Failure::Store)?;
-        }
-        let Progress { remaining, bookmark } = self.ledger.progress;
         let sought = keep_alive(&mut self.target, source.seek(self.cx, bookmark)).await?;
         let bookmark = sought.map_err(Failure::Source)?;
         let progress = Progress { remaining: remaining.or(initial_count), bookmark };

@@ -1,5 +1,6 @@
 //! The runner between scripted AMQP servers, on a paused clock.
 
+mod false_counts;
 mod foreign;
 mod progress;
 mod rig;

@@ -231,6 +231,18 @@ impl Server {
         self.socket.write_all(&out).await.unwrap();
     }
 
+    /// The names of the methods that arrive before the link hangs up.
+    pub async fn methods_until_closed(&mut self) -> Vec<&'static str> {
+        while self.socket.read_buf(&mut self.input).await.unwrap() > 0 {}
+        let mut names = Vec::new();
+        while let Some(frame) = decode_frame(&mut self.input, 0).unwrap() {
+            if let Frame::Method { payload, .. } = frame {
+                names.push(Method::decode(payload).unwrap().name());
+            }
+        }
+        names
+    }
+
     pub async fn frame(&mut self) -> Frame {
         loop {
             if let Some(frame) = decode_frame(&mut self.input, 0).unwrap() {

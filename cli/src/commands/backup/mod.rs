@@ -118,8 +118,7 @@ pub struct RestoreArgs {
     /// definitions: overwrite users, permissions, policies and virtual hosts that differ
     #[arg(long, conflicts_with = "data")]
     replace: bool,
-    /// Leave out shovels and federation upstreams, which start to move messages at once. A later
-    /// restore without this flag adds them
+    /// Leave out shovels and federation upstreams. A later restore without this flag adds them
     #[arg(long, conflicts_with = "data")]
     without_links: bool,
     #[command(flatten)]

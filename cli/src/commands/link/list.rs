@@ -25,7 +25,7 @@ pub(super) async fn status(client: &Client, all_vhosts: bool, json: bool) -> Res
     print_table(&rows)?;
     for (link, activity) in all.iter().filter_map(|it| Some((it, it.activity.as_ref()?))) {
         if let Some(reason) = &link.reason {
-            let state = link.state.name();
+            let state = link.state_name();
             let time = age(activity.state_ms);
             print_line(&format!("{link} has been {state} for {time}: {}", escaped(reason)))?;
         }
@@ -51,7 +51,7 @@ fn cells(link: &LinkStats) -> [String; COLUMNS.len()] {
         end(&link.source),
         end(&link.target),
         or_none(link.broker),
-        link.state.name().to_owned(),
+        link.state_name().to_owned(),
         or_unknown(activity.map(|it| rate(it.rate))),
         or_unknown(activity.map(|it| grouped(it.forwarded))),
         or_unknown(activity.and_then(|it| Some(grouped(it.backlog? + it.pending)))),
@@ -65,6 +65,7 @@ pub(super) async fn definitions(client: &Client, json: bool) -> Result<(), Failu
             let mut row = parameter::to_json(one, client.virtual_host());
             row["owner"] = json!(one.owner.as_ref().map(|owner| owner.as_str()));
             row["confined"] = json!(one.is_confined);
+            row["stopped"] = json!(one.is_stopped);
             row
         });
         return print_json(&rows.collect());

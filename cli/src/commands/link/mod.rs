@@ -1,7 +1,8 @@
-//! `bellwether link`: defines, lists, restarts and deletes shovels and federation links.
+//! `bellwether link`: defines, lists, starts, restarts and deletes shovels and federation links.
 
 mod define;
 mod list;
+mod stopped;
 
 use bellwether_client::Client;
 use bellwether_client::admin::{Component, Parameter, ParameterName, PutOutcome};
@@ -13,6 +14,9 @@ use super::table::{listed, print_json, print_line, print_warning};
 use super::{ClientArgs, vhost};
 use crate::outcome::Failure;
 use define::{FederateArgs, ShovelArgs, UpstreamArgs};
+use stopped::Action;
+
+const COMPONENTS: [&str; 3] = ["shovel", "federation-upstream", "federation-upstream-set"];
 
 /// Flags of `link`.
 #[derive(Args, Debug)]
@@ -39,10 +43,25 @@ enum LinkCommand {
     Federate(FederateArgs),
     /// List the shovels, upstreams and upstream sets as they were defined, without passwords
     Definitions,
+    /// Start a shovel or an upstream that a restore has left stopped
+    Start(Selected),
     /// Restart a shovel, or the links of an upstream
     Restart(Named),
     /// Delete a shovel, an upstream set, or an upstream with its links
-    Delete(Named),
+    Delete(Selected),
+}
+
+#[derive(Args, Debug)]
+struct Selected {
+    /// Name of the shovel, upstream or upstream set
+    #[arg(required_unless_present = "all_stopped")]
+    name: Option<ParameterName>,
+    /// Which one is meant, if several have that name
+    #[arg(long, value_name = "KIND", value_parser = COMPONENTS)]
+    component: Option<String>,
+    /// Every stopped shovel and upstream, in all virtual hosts
+    #[arg(long, conflicts_with_all = ["name", "component"])]
+    all_stopped: bool,
 }
 
 #[derive(Args, Debug)]
@@ -50,16 +69,19 @@ struct Named {
     /// Name of the shovel, upstream or upstream set
     name: ParameterName,
     /// Which one is meant, if several have that name
-    #[arg(long, value_name = "KIND")]
-    #[arg(value_parser = ["shovel", "federation-upstream", "federation-upstream-set"])]
+    #[arg(long, value_name = "KIND", value_parser = COMPONENTS)]
     component: Option<String>,
 }
 
 /// Runs a `link` subcommand.
 pub async fn run(args: LinkArgs) -> Result<(), Failure> {
-    let (client, json) = (args.client.client().await?, args.client.json);
+    let builder = args.client.builder()?;
+    let (client, json) = (args.client.connect(builder.clone()).await?, args.client.json);
+    let all_stopped = |action| stopped::run((&args.client, &builder), &client, action);
     match args.command {
         LinkCommand::Shovel(_) | LinkCommand::Upstream(_) => vhost::note_if_new(&client).await?,
+        LinkCommand::Start(Selected { name: None, .. })
+        | LinkCommand::Delete(Selected { name: None, .. }) => {}
         _ => vhost::check_exists(&client).await?,
     }
     let (parameter, result) = match args.command {
@@ -80,7 +102,20 @@ pub async fn run(args: LinkArgs) -> Result<(), Failure> {
             client.restart_links(found.component, named.name).await?;
             (found, "restarted")
         }
-        LinkCommand::Delete(named) => {
+        LinkCommand::Start(Selected { name: None, .. }) => return all_stopped(Action::Start).await,
+        LinkCommand::Start(Selected { name: Some(name), component, .. }) => {
+            let found = Named { name, component }.find(&client).await?;
+            if found.is_stopped {
+                client.restart_links(found.component, found.name.clone()).await?;
+            }
+            let result = if found.is_stopped { "started" } else { "not stopped" };
+            (found, result)
+        }
+        LinkCommand::Delete(Selected { name: None, .. }) => {
+            return all_stopped(Action::Delete).await;
+        }
+        LinkCommand::Delete(Selected { name: Some(name), component, .. }) => {
+            let named = Named { name, component };
             let found = named.find(&client).await?;
             client.delete_parameter(found.component, named.name).await?;
             warn_of_policies(&client, &found).await?;

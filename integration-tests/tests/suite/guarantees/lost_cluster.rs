@@ -98,7 +98,8 @@ async fn the_runbook_brings_back_a_lost_cluster() {
     drop(old);
 
     let new = Site::found(dir.path(), "the new password").await;
-    let said = new.run(&blocks("Restoring a lost cluster")[1..].concat()).await;
+    let runbook = blocks("Restoring a lost cluster");
+    let said = new.run(&runbook[1..3].concat()).await;
     for verb in ["would restore", "restored"] {
         assert!(
             said.contains(&format!("{verb} 3 virtual hosts, 2 users and 4 messages")),
@@ -106,6 +107,7 @@ async fn the_runbook_brings_back_a_lost_cluster() {
         );
     }
     new.log_in_with("the old password").await;
+    assert_eq!(new.admin(&runbook[3..].concat()).await, "no link is stopped\n");
     assert_eq!(new.admin(DESCRIBE).await, before);
     let consume =
         "BELLWETHER_PASSWORD=app bellwether consume orders --count 2 --vhost shop --user app";

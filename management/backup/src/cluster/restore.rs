@@ -50,7 +50,11 @@ impl<'a> Restore<'a> {
         let cluster_id = client.cluster_id().await?.to_string();
         let links = hosts.iter().flat_map(|host| &host.definitions.parameters);
         let source_queues = links.filter_map(definitions::ParameterJson::source_queue).collect();
+        // Older backups name their cluster only in the files of messages.
+        let saved_id = hosts.iter().find_map(|host| Some(host.messages.as_ref()?.cluster_id()));
+        let saved_id = saved_id.map(str::to_owned);
         for Host { definitions, messages, .. } in &mut hosts {
+            definitions.cluster = definitions.cluster.take().or_else(|| saved_id.clone());
             if let Some(messages) = messages {
                 link_backlogs::adopt(definitions, messages, &source_queues, &cluster_id);
             }
@@ -89,7 +93,7 @@ impl<'a> Restore<'a> {
                 .extend(own_permissions::with_all(&client, lacking, console, work).await?);
         }
         interrupts
-            .interruptible(restore_links_and_users(*options, *connector, hosts, last))
+            .interruptible(restore_links_and_users(*options, *connector, hosts, last, warnings))
             .await?;
         for progress in progress_files {
             progress.finish()?;
@@ -196,16 +200,19 @@ async fn restore_links_and_users(
     connector: &dyn Connector,
     hosts: &[Host],
     last: &Definitions,
+    warnings: &mut Vec<String>,
 ) -> Result<(), Failure> {
     for host in hosts {
-        let Definitions { virtual_host, parameters, .. } = &host.definitions;
+        let Definitions { virtual_host, cluster, parameters, .. } = &host.definitions;
         let parameters = Vec::from_iter(parameters.iter().filter(|one| !one.is_limit()).cloned());
         if parameters.is_empty() {
             continue;
         }
-        let links = Definitions { parameters, ..Definitions::default() };
+        let links = Definitions { cluster: cluster.clone(), parameters, ..Definitions::default() };
         let client = connector.connect(virtual_host).await?;
-        Planned::new(options, &client, &links).await?.create().await?;
+        let mut planned = Planned::new(options, &client, &links).await?;
+        planned.create().await?;
+        warnings.extend(planned.warnings);
     }
     let client = connector.connect(&last.virtual_host).await?;
     let mut planned = Planned::new(options, &client, last).await?;

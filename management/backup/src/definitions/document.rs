@@ -24,9 +24,12 @@ use crate::Failure;
 use crate::data;
 use crate::users::Users;
 
-/// The format that this build writes, and the newest that it reads. Each format only adds keys:
-/// see docs/reference/formats.md.
+/// The format of a backup without stopped links. Each format only adds keys: see
+/// docs/reference/formats.md.
 pub const FORMAT: u32 = 13;
+/// Adds stopped links, which the previous release would start.
+pub const FORMAT_WITH_STOPPED_LINKS: u32 = 14;
+const FORMAT_NEWEST: u32 = FORMAT_WITH_STOPPED_LINKS;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
 /// in `syntax.rs`.
@@ -34,6 +37,10 @@ pub const FORMAT: u32 = 13;
 pub struct Definitions {
     pub format: u32,
     pub virtual_host: String,
+    /// The id of the saved cluster, if a link leads out of it. Older versions skip this key as a
+    /// comment, so it needs no newer format.
+    #[serde(default, rename = "$cluster", skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_host_options: Option<VirtualHostJson>,
     pub exchanges: BTreeMap<String, Exchange>,
@@ -349,10 +356,10 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
         false => format!("not valid JSON: {error}"),
     };
     let Versioned { format } = serde_json::from_str(text).map_err(unreadable)?;
-    if format > FORMAT {
+    if format > FORMAT_NEWEST {
         return Err(format!(
             "the file has format {format}, but this version of Bellwether supports formats up to \
-             {FORMAT}: restore it with a newer version"
+             {FORMAT_NEWEST}: restore it with a newer version"
         ));
     }
     syntax::check_keys(text)?;

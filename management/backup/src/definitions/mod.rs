@@ -14,6 +14,7 @@ mod preflight;
 mod restore;
 mod settings;
 mod steps;
+mod stopped_links;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -27,7 +28,7 @@ use bellwether_client::Client;
 
 use crate::{Console, Failure, users};
 use amqp::AmqpJson;
-use document::{BindingJson, Exchange, FORMAT, Options};
+use document::{BindingJson, Exchange, FORMAT, FORMAT_WITH_STOPPED_LINKS, Options};
 pub use document::{Definitions, parse};
 pub use parameters::ParameterJson;
 use placements::{PlacementJson, Placements};
@@ -59,6 +60,11 @@ pub async fn save(
     let mut found = read_cluster(client, console).await?;
     if let Some(parameters) = earlier {
         found.parameters = parameters;
+    }
+    if found.parameters.iter().any(|link| link.stopped) {
+found.format = FORMAT_WITH_STOPPED_LINKS; }
+if found.parameters.iter().any(ParameterJson::has_remote_end) {
+        found.cluster = Some(client.cluster_id().await?.to_string());
     }
     found.placements = placements::read(client, found.queues.keys().cloned().collect()).await?;
     found.placements.retain(|name, it| *it != PlacementJson::unpinned(found.queues[name].replicas));
@@ -154,6 +160,7 @@ async fn read_cluster(client: &Client, console: &dyn Console) -> Result<Definiti
     Ok(Definitions {
         format: FORMAT,
         virtual_host: client.virtual_host().to_string(),
+        cluster: None,
         virtual_host_options,
         exchanges,
         queues,

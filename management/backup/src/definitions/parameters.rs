@@ -29,6 +29,9 @@ pub struct ParameterJson {
     /// Without it, an upstream's URI without a virtual host means `/`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uses_own_host: bool,
+    /// See [`Parameter::is_stopped`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
 }
 
 impl ParameterJson {
@@ -68,18 +71,33 @@ impl ParameterJson {
         }
     }
 
+    /// Whether a URI of this shovel or upstream has a host.
+    pub fn has_remote_end(&self) -> bool {
+        let keys: &[&str] = match Component::from_name(&self.component) {
+            Some(Component::Shovel) => &["src-uri", "dest-uri"],
+            Some(Component::Upstream) => &["uri"],
+            _ => &[],
+        };
+        keys.iter().flat_map(|key| self.uris_in(key)).any(|uri| uri.address().is_some())
+    }
+
     /// The queue that it takes messages from, if it is a shovel that names one.
     pub fn source_queue(&self) -> Option<String> {
         self.value["src-queue"].as_str().map(str::to_owned)
     }
 
-    /// The virtual hosts of the URIs under `key`. A link with an invalid URI does not run.
+    /// The virtual hosts of the URIs under `key`.
     fn hosts_in(&self, key: &str, default: &str) -> Vec<String> {
+        let named = |uri: &Uri| Some(uri.virtual_host()?.to_owned());
+        let uris = self.uris_in(key).into_iter();
+        uris.filter_map(|uri| named(&uri.or_virtual_host(default))).collect()
+    }
+
+    /// The valid URIs under `key`. A link with an invalid one does not run.
+    fn uris_in(&self, key: &str) -> Vec<Uri> {
         let value = &self.value[key];
         let texts = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-        let uris = texts.iter().filter_map(|text| text.as_str()?.parse::<Uri>().ok());
-        let named = |uri: &Uri| Some(uri.virtual_host()?.to_owned());
-        uris.filter_map(|uri| named(&uri.or_virtual_host(default))).collect()
+        texts.iter().filter_map(|text| text.as_str()?.parse().ok()).collect()
     }
 
     fn of(one: &Parameter) -> Result<ParameterJson, Failure> {
@@ -92,6 +110,7 @@ impl ParameterJson {
             progress: progress.map_err(Failure::not_done)?,
             confined: one.is_confined,
             uses_own_host: one.uses_own_host == Some(true),
+            stopped: one.is_stopped,
         })
     }
 
@@ -105,6 +124,7 @@ impl ParameterJson {
         parameter.is_imported = true;
         parameter.is_confined = self.confined;
         parameter.uses_own_host = Some(self.uses_own_host);
+        parameter.is_stopped = self.stopped;
         parameter.progress = self.progress.as_ref().map(Value::to_string);
         Ok(parameter)
     }

@@ -4,7 +4,7 @@ use bellwether_client::Client;
 
 use super::document::Definitions;
 use super::plan::{Plan, conflict_message, plan};
-use super::{apply, built_in, pauses, placements, preflight, read_cluster};
+use super::{apply, built_in, pauses, placements, preflight, read_cluster, stopped_links};
 use crate::users::{self, UserAction};
 use crate::{Failure, RestoreOptions};
 
@@ -15,7 +15,7 @@ pub struct Planned<'a> {
     wanted: Definitions,
     found: Definitions,
     pub plan: Plan,
-    /// One for each queue whose placement or pause differs from the backup's.
+    /// One for each stopped link, and each queue whose placement or pause differs from the backup's.
     pub warnings: Vec<String>,
 }
 
@@ -40,6 +40,9 @@ impl<'a> Planned<'a> {
         let found = read_cluster(client, options.console).await?;
         let mut wanted = wanted.clone();
         let remarks = built_in::reset_retyped(&mut wanted, &found)?;
+        if wanted.cluster.is_some() {
+            stopped_links::stop_if_foreign(&mut wanted, &client.cluster_id().await?.to_string());
+        }
         let mut plan = plan(&wanted, &found);
         plan.remarks.extend(remarks);
         if let Some(wanted) = &wanted.users {
@@ -60,7 +63,7 @@ impl<'a> Planned<'a> {
         }
         let placed = wanted.placements.keys().filter(|name| found.queues.contains_key(*name));
         let placed = placed.cloned().collect();
-        let mut warnings = Vec::new();
+        let mut warnings = stopped_links::warnings(&plan, client.virtual_host().as_str());
         for (name, here) in placements::read(client, placed).await? {
             let saved = &wanted.placements[&name];
             if here != *saved {

@@ -27,10 +27,13 @@ const DOCUMENT: Shape = Fields(&[
     (&["policies"], &Each(&POLICY)),
     (
         &["parameters"],
-        &Each(&Fields(&[(
-            &["component", "name", "value", "owner", "progress", "confined", "uses_own_host"],
-            &Any,
-        )])),
+        &Each(&Fields(&[
+            (
+                &["component", "name", "value", "owner", "progress", "confined", "uses_own_host"],
+                &Any,
+            ),
+            (&["stopped"], &Any),
+        ])),
     ),
     (&["amqp"], &Fields(&[(&["exchanges", "queues"], &Each(&AMQP_DECLARATION))])),
     (&["users"], &Each(&USER)),

@@ -1,5 +1,6 @@
 //! The scheduler and transfers, against a scripted source.
 
+mod false_counts;
 mod rig;
 mod source;
 

@@ -84,6 +84,13 @@ impl Rig {
         Script::accept(&self.listener, (messages, consumers)).await
     }
 
+    /// Accepts a connection as RabbitMQ, counts 0, and waits for the `basic.get` that checks this.
+    pub async fn accept_check(&self) -> Script {
+        let mut source = Script::accept_as("RabbitMQ", &self.listener, (0, 0)).await;
+        source.until("basic.get").await;
+        source
+    }
+
     /// Accepts a connection, waits for its consumer and delivers all of the queue.
     pub async fn deliver(&self, bodies: &[&[u8]], redelivered: bool) -> Script {
         let mut source = self.accept(bodies.len() as u32, 0).await;

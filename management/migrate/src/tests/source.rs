@@ -1,6 +1,6 @@
 //! A scripted source: the test plays the server, frame by frame, on a loopback socket.
 
-use bellwether_amqp::{Frame, Method, Table, decode_frame, encode_content, encode_deliver};
+use bellwether_amqp::{Field, Frame, Method, Table, decode_frame, encode_content, encode_deliver};
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -18,13 +18,17 @@ pub struct Script {
 impl Script {
     /// Accepts a connection and completes the handshake.
     pub async fn accept(listener: &TcpListener, counts: (u32, u32)) -> Script {
+        Script::accept_as("other", listener, counts).await
+    }
+
+    pub async fn accept_as(product: &str, listener: &TcpListener, counts: (u32, u32)) -> Script {
         let (mut socket, _) = listener.accept().await.unwrap();
         socket.read_exact(&mut [0; 8]).await.unwrap();
         let mut script = Script { socket, input: BytesMut::new(), counts, acked: 0, delivered: 0 };
         let start = Method::ConnectionStart {
             version_major: 0,
             version_minor: 9,
-            server_properties: Table::default(),
+            server_properties: Table::from_iter([("product", Field::text(product))]),
             mechanisms: "PLAIN".into(),
             locales: Bytes::new(),
         };

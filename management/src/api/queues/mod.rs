@@ -52,7 +52,7 @@ pub(super) fn routes() -> Vec<Route> {
     let writes = [
         Route::put(ONE, declare, "Declare a queue, as over AMQP").body(body, &[]).creates(),
         Route::delete(ONE, delete, "Delete a queue and its messages")
-            .query("if-empty", json!(false), "Fail if it has messages.")
+            .query("if-empty", json!(false), "Fail if it has messages, also unacked ones.")
             .query("if-unused", json!(false), "Fail if it has consumers.")
             .done(),
         Route::delete("/api/queues/{vhost}/{name}/contents", purge, "Purge the ready messages")

@@ -1,4 +1,4 @@
-// Dialogs that create, restart and delete shovels and upstreams.
+// Dialogs that create, start, restart and delete shovels and upstreams.
 
 import { openDialog } from "../components/dialog.js";
 import {
@@ -116,18 +116,38 @@ function nounOf(component) {
 /** @param {Link} link */
 export function confirmRestart(link) {
   const isShovel = link.kind === "shovel";
-  const path = isShovel
-    ? api("shovels", "vhost", link.vhost, link.name, "restart")
-    : api("federation-links", "vhost", link.vhost, link.id, "any", "restart");
   openDialog({
     title: ["Restart ", name(link.name), "?"],
     body: () => h("p", null, `${isShovel ? "It" : "Each link of this upstream"} reconnects.`),
     action: "Restart",
     submit: async () => {
-      await send("DELETE", path);
+      await send("DELETE", restartPath(link));
       return ["Restarted ", name(link.name), "."];
     },
   });
+}
+
+/** @param {Link} link A link that a restore has left stopped. */
+export function confirmStart(link) {
+  const what = link.kind === "shovel" ? "It" : "Each link of this upstream";
+  const risk = "If the cluster of the backup still runs, both move the same messages.";
+  openDialog({
+    title: ["Start ", name(link.name), "?"],
+    body: () => h("p", null, `${what} connects and moves messages at once. ${risk}`),
+    action: "Start",
+    danger: true,
+    submit: async () => {
+      await send("DELETE", restartPath(link));
+      return ["Started ", name(link.name), "."];
+    },
+  });
+}
+
+/** @param {Link} link */
+function restartPath(link) {
+  return link.kind === "shovel"
+    ? api("shovels", "vhost", link.vhost, link.name, "restart")
+    : api("federation-links", "vhost", link.vhost, link.id, "any", "restart");
 }
 
 /**

@@ -12,6 +12,7 @@ import { scope } from "../core/router.js";
 import {
   confirmDelete,
   confirmRestart,
+  confirmStart,
   linkVhosts,
   openShovel,
   openUpstream,
@@ -24,7 +25,7 @@ import {
  */
 
 /** @type {Record<string, Tone | undefined>} */
-const TONES = { running: "good", blocked: "warning", down: "critical" };
+const TONES = { running: "good", blocked: "warning", stopped: "warning", down: "critical" };
 
 export function linksPage() {
   /** @param {AbortSignal} signal */
@@ -69,7 +70,9 @@ function linkTable(rows) {
     actionColumn(
       (one) =>
         linkVhosts().includes(one.vhost) && [
-          button("Restart", () => confirmRestart(one), "small"),
+          one.state === "stopped"
+            ? button("Start", () => confirmStart(one), "small")
+            : button("Restart", () => confirmRestart(one), "small"),
           one.kind === "shovel" && deleteButton("shovel", one),
         ],
     ),

@@ -140,6 +140,18 @@ record! {
         /// `None` until its broker has reported it.
         activity: Option<LinkActivity>,
     }
+    added {
+        /// It is down because a restore has stopped it, and waits for an operator.
+        is_stopped: bool,
+    }
+}
+
+impl LinkStats {
+    /// The name of its state in listings, where a stopped link is not merely `down`.
+    #[must_use]
+    pub fn state_name(&self) -> &'static str {
+        if self.is_stopped { "stopped" } else { self.state.name() }
+    }
 }
 
 impl fmt::Display for LinkStats {

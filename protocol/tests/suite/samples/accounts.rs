@@ -36,6 +36,8 @@ fn parameter() -> Parameter {
 
 pub fn requests() -> Vec<(&'static str, Request)> {
     let put = |put| AccountRequest::Put { put: Box::new(put), dry_run: false };
+    let mut stopped = parameter();
+    stopped.is_stopped = true;
     let mut update = AccountUpdate::new(name("ann"));
     update.secret = Some(secret());
     update.tags = Some(vec![tag::MANAGEMENT.into()]);
@@ -59,6 +61,10 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         (
             "PutParameter",
             AccountRequest::PutParameter { parameter: Box::new(parameter()), dry_run: false },
+        ),
+        (
+            "PutStoppedParameter",
+            AccountRequest::PutParameter { parameter: Box::new(stopped), dry_run: false },
         ),
         ("DeleteParameter", AccountRequest::DeleteParameter(Component::UpstreamSet, name("s"))),
         ("RestartLinks", AccountRequest::RestartLinks(Component::Upstream, name("s"))),

@@ -187,8 +187,14 @@ impl Channel {
         cx: &mut Context,
     ) -> Result<(), Exception> {
         let client = cx.client.clone();
+        // A message that this channel has acked must not make its queue count as not empty.
+        let awaits_acks = matches!(method, Method::QueueDelete { if_empty: true, .. });
+        let acks = awaits_acks.then(|| self.consumers.settles_committed());
         let requeues = self.consumers.requeues_committed();
         self.start(cx, async move {
+            if let Some(acks) = acks {
+                acks.await;
+            }
             requeues.await;
             Ok(Completion::Changed(client.execute(method).await?, nowait))
         });

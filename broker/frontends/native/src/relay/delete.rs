@@ -77,7 +77,7 @@ async fn try_delete(
     let ready = count_ready(service, queue).await.map_err(Failed::Busy)?;
     // The name may belong to a newer queue by now (guarantee G8).
     check_led_here(service, host, queue, name)?;
-    match service.declarations.delete_queue(host, name, if_unused, if_empty).await {
+    match service.declarations.delete_queue_for_amqp(host, name, if_unused, if_empty).await {
         Ok(()) => Ok(ready),
         // `InUse` is either a failed condition or a delete that began after the count.
         Err(error) if error.code == ErrorCode::InUse => {

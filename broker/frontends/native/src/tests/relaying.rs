@@ -82,7 +82,7 @@ impl World {
 
     async fn shard_prepares_delete(&self, refusal: Option<ErrorCode>) {
         let reply = self.test_broker.shard.next(|input| match input {
-            ShardInput::PrepareDelete { reply, .. } => Some(reply),
+            ShardInput::PrepareAmqpDelete { reply, .. } => Some(reply),
             _ => None,
         });
         let reply = reply.await;

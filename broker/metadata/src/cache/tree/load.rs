@@ -70,6 +70,13 @@ impl Tree {
         self.loads.get(&broker).map_or(0, |load| load.assigned_or_in_sync)
     }
 
+    /// The brokers that could take a replica if all were live: those that have joined, and are
+    /// neither retired nor drained of replicas.
+    pub fn replica_capacity(&self) -> usize {
+        let takes_replicas = |broker: &&BrokerId| self.drained.get(broker) != Some(&Drain::Copies);
+        self.joined.difference(&self.retired).filter(takes_replicas).count()
+    }
+
     /// The placement candidates for a new queue. A broker drained only of leaderships still takes
     /// replicas.
     pub fn placement_candidates(&self, short_of_space: &[BrokerId]) -> PlacementCandidates {

@@ -24,6 +24,8 @@ pub(crate) struct DeleteRequest {
     pub if_empty: bool,
     /// An auto-delete of an unused queue.
     pub automatic: bool,
+    /// An AMQP client asks, and not the native protocol, the CLI or the HTTP API.
+    pub is_amqp: bool,
     pub reply: oneshot::Sender<Result<DeletePermit, ErrorBody>>,
 }
 

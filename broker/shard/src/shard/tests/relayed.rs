@@ -424,14 +424,14 @@ async fn get_and_touch_renew_the_expiry_but_an_idle_puller_does_not() {
 }
 
 #[tokio::test]
-async fn conditional_delete_of_an_amqp_queue_ignores_held_messages_and_pullers() {
+async fn only_amqp_ignores_held_messages_and_pullers_in_a_conditional_delete() {
     let mut queue = Served::new(|world| world.amqp = Some(AmqpDeclaration::default())).await;
     queue.attach(1, PULL, prefetch(1));
     queue.publish(1);
     queue.commit().await;
     let delete = |queue: &mut Served| {
         let (reply, mut answer) = oneshot::channel();
-        queue.input(ShardInput::PrepareDelete {
+        queue.input(ShardInput::PrepareAmqpDelete {
             queue: QUEUE,
             if_unused: true,
             if_empty: true,
@@ -441,6 +441,14 @@ async fn conditional_delete_of_an_amqp_queue_ignores_held_messages_and_pullers()
     };
     assert_eq!(delete(&mut queue), Some(ErrorCode::InUse));
     queue.get(1);
+    let (reply, mut native) = oneshot::channel();
+    queue.input(ShardInput::PrepareDelete {
+        queue: QUEUE,
+        if_unused: false,
+        if_empty: true,
+        reply,
+    });
+    assert_eq!(native.try_recv().unwrap().err().map(|error| error.code), Some(ErrorCode::InUse));
     assert_eq!(delete(&mut queue), None);
 }
 

@@ -157,9 +157,13 @@ impl UsageTracker {
         request: &DeleteRequest,
     ) -> Result<(), ErrorBody> {
         let (name, counts) = (log.name(), log.machine().counts());
+        // RabbitMQ has `if-empty` only for classic queues, and there it ignores unacked messages.
+        let ignores_held = request.is_amqp && !log.definition().behavior.is_quorum;
         let unsettled = match log.definition().amqp {
             Some(_) => {
-                log.machine().waiting() + log.machine().scheduled() + counts.dead_letters_waiting
+                let held = if ignores_held { 0 } else { counts.delivered };
+                let stored = log.machine().waiting() + log.machine().scheduled() + held;
+                stored + counts.dead_letters_waiting
             }
             None => counts.ready + counts.delivered + counts.dead_letters_waiting,
         };
@@ -181,8 +185,8 @@ impl UsageTracker {
             )
         } else if request.if_empty && unsettled > 0 {
             format!(
-                "queue {name} holds messages ({unsettled}) and is not deleted; consume them, or \
-                 delete it without if_empty"
+                "queue {name} holds messages ({unsettled}) and is not deleted; consume and ack them, \
+                 or delete it without if_empty"
             )
         } else if request.automatic && !self.is_still_unused(log, now) {
             format!("queue {name} is in use again")
