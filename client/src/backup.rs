@@ -39,10 +39,17 @@ impl QueueBackup {
 
     /// See [`BackupStep::Outline`].
     pub async fn outline(&mut self) -> Result<QueueOutline, QueryError> {
-        match self.call(BackupStep::Outline).await? {
-            BackupResponse::Outline(outline) => Ok(outline),
-            other => Err(mismatch(other)),
-        }
+        self.call_for_outline(BackupStep::Outline).await
+    }
+
+    /// See [`BackupStep::BeginCut`].
+    pub async fn begin_cut(&mut self, holder: u64) -> Result<QueueOutline, QueryError> {
+        self.call_for_outline(BackupStep::BeginCut(holder)).await
+    }
+
+    /// See [`BackupStep::EndCut`].
+    pub async fn end_cut(&mut self, holder: u64) -> Result<QueueOutline, QueryError> {
+        self.call_for_outline(BackupStep::EndCut(holder)).await
     }
 
     /// Pauses the queue, and waits for the transfers under way, which the broker times out.
@@ -75,13 +82,16 @@ impl QueueBackup {
         in_transfer: bool,
         within: OffsetRange,
     ) -> Result<SavedPage, QueryError> {
-        if within.first >= within.end {
-            return Ok(SavedPage::default());
-        }
-        match self.call(BackupStep::Export { in_transfer, within }).await? {
-            BackupResponse::Page(page) => Ok(page),
-            other => Err(mismatch(other)),
-        }
+        self.call_for_page(BackupStep::Export { in_transfer, within }, within).await
+    }
+
+    /// See [`BackupStep::ExportCut`].
+    pub async fn export_cut(
+        &mut self,
+        holder: u64,
+        within: OffsetRange,
+    ) -> Result<SavedPage, QueryError> {
+        self.call_for_page(BackupStep::ExportCut { holder, within }, within).await
     }
 
     /// See [`BackupStep::PrepareStream`].
@@ -114,8 +124,34 @@ impl QueueBackup {
 
     /// All pages of [`BackupStep::ExportKeys`] that are not empty.
     pub async fn export_keys(&mut self) -> Result<Vec<Bytes>, QueryError> {
+        self.export_keys_from(KeyPosition::default()).await
+    }
+
+    /// The log offset below which the queue's current keys lie.
+    pub async fn keys_end(&mut self) -> Result<Offset, QueryError> {
+        match self.call(BackupStep::ExportKeys { from: KeyPosition::default() }).await? {
+            BackupResponse::Keys { next, .. } => {
+                Ok(next.and_then(|next| next.keys).map_or(Offset(0), |(_, end)| end))
+            }
+            other => Err(mismatch(other)),
+        }
+    }
+
+    /// The pages of the keys below the log offset `end`, without the publishing ids.
+    pub async fn export_keys_below(&mut self, end: Offset) -> Result<Vec<Bytes>, QueryError> {
+        let from = KeyPosition { keys: Some((Offset(0), end)), names_from: u64::MAX };
+        self.export_keys_from(from).await
+    }
+
+    /// The pages of the publishing ids, without the keys.
+    pub async fn export_publishing_ids(&mut self) -> Result<Vec<Bytes>, QueryError> {
+        let from = KeyPosition { keys: Some((Offset(0), Offset(0))), names_from: 0 };
+        self.export_keys_from(from).await
+    }
+
+    async fn export_keys_from(&mut self, start: KeyPosition) -> Result<Vec<Bytes>, QueryError> {
         let mut pages = Vec::new();
-        let mut position = Some(KeyPosition::default());
+        let mut position = Some(start);
         while let Some(from) = position {
             match self.call(BackupStep::ExportKeys { from }).await? {
                 BackupResponse::Keys { page, next } => {
@@ -132,6 +168,27 @@ impl QueueBackup {
     pub async fn import_keys(&mut self, page: Bytes) -> Result<(), QueryError> {
         match self.call(BackupStep::ImportKeys { page }).await? {
             BackupResponse::Done => Ok(()),
+            other => Err(mismatch(other)),
+        }
+    }
+
+    async fn call_for_outline(&mut self, step: BackupStep) -> Result<QueueOutline, QueryError> {
+        match self.call(step).await? {
+            BackupResponse::Outline(outline) => Ok(outline),
+            other => Err(mismatch(other)),
+        }
+    }
+
+    async fn call_for_page(
+        &mut self,
+        step: BackupStep,
+        within: OffsetRange,
+    ) -> Result<SavedPage, QueryError> {
+        if within.first >= within.end {
+            return Ok(SavedPage::default());
+        }
+        match self.call(step).await? {
+            BackupResponse::Page(page) => Ok(page),
             other => Err(mismatch(other)),
         }
     }

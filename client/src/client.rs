@@ -393,7 +393,9 @@ impl Client {
     ///
     /// # Errors
     /// Reports the failed messages that no receipt and no flush has reported, including those of
-    /// dropped producers.
+    /// dropped producers. Also reports, as [`PublishError::Unsettled`](crate::PublishError), the
+    /// acks that were pending when their consumer or reader was closed or dropped, and that were
+    /// not confirmed. A failed publish comes first.
     pub async fn close(self) -> Result<(), FlushError> {
         self.cluster.close().await
     }

@@ -532,6 +532,13 @@ pub enum PublishError {
         /// Why the producer closed.
         reason: String,
     },
+    /// A consumer or a reader closed before its ack, reject or move of the message was confirmed.
+    /// Only [`Client::close`](crate::Client::close) returns this. The outcome is unknown.
+    #[error("it was handled but may be delivered again, because its ack failed: {message}")]
+    Unsettled {
+        /// The cause.
+        message: String,
+    },
 }
 
 impl PublishError {
@@ -556,7 +563,7 @@ impl PublishError {
             | PublishError::Refused { .. }
             | PublishError::Unavailable { .. }
             | PublishError::Closed { .. } => Outcome::NotDone,
-            PublishError::Unconfirmed { .. } => Outcome::Unknown,
+            PublishError::Unconfirmed { .. } | PublishError::Unsettled { .. } => Outcome::Unknown,
         }
     }
 
@@ -573,7 +580,8 @@ impl PublishError {
     }
 }
 
-/// Some messages sent before a flush were not confirmed.
+/// Some messages sent before a flush were not confirmed. For a closing client, that includes
+/// messages whose acks were not confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{} not confirmed; the first: {first}",
@@ -587,6 +595,12 @@ pub struct FlushError {
 }
 
 impl FlushError {
+    /// The error for `messages` whose acks were not confirmed.
+    pub(crate) fn unsettled(messages: u64, cause: &impl std::fmt::Display) -> FlushError {
+        let first = PublishError::Unsettled { message: cause.to_string() };
+        FlushError { failed: messages, first }
+    }
+
     /// The outcome of the first failure.
     #[must_use]
     pub fn outcome(&self) -> Outcome {

@@ -27,6 +27,12 @@ pub(crate) trait ConsumerEndpoint: Send + Sync {
 
     /// Resolves when no settle is pending and the consumer is detached.
     fn finish(&self) -> BoxFuture<'_, ()>;
+
+    /// Ends the consumer at once, and fails its pending settles.
+    fn abandon(&self);
+
+    /// Takes the settles that have failed since the consumer began to close.
+    fn take_unconfirmed(&self) -> Option<FlushError>;
 }
 
 /// Bounded by how many the application holds: dropped ones are pruned when another is added.
@@ -36,7 +42,9 @@ pub(super) struct Endpoints {
     consumers: Vec<Weak<dyn ConsumerEndpoint>>,
     /// The unseen failures of the pruned producers.
     unseen: Option<FlushError>,
-    /// Whether a close has returned them.
+    /// The settles that closing consumers could not confirm.
+    unconfirmed_settles: Option<FlushError>,
+    /// Whether a close has returned both.
     pub is_reported: bool,
 }
 
@@ -54,7 +62,8 @@ impl Endpoints {
     }
 
     /// Closes them all. Each message has its own deadline, and all consumers share `deadline`.
-    pub(super) async fn close(self, deadline: Duration) {
+    /// Returns the consumers, some of which may not have finished.
+    pub(super) async fn close(self, deadline: Duration) -> Vec<Arc<dyn ConsumerEndpoint>> {
         let until = Instant::now() + deadline;
         let consumers: Vec<_> = self.consumers.iter().filter_map(Weak::upgrade).collect();
         // First, or a worker would start jobs whose results can no longer be published.
@@ -70,12 +79,20 @@ impl Endpoints {
         if timeout_at(until, finished).await.is_err() {
             tracing::warn!("client closed with unconfirmed settles");
         }
+        consumers
+    }
+
+    /// Keeps the unconfirmed settles of a consumer that has ended, for [`Endpoints::report`].
+    pub(super) fn collect_unconfirmed(&mut self, consumer: &dyn ConsumerEndpoint) {
+        let earlier = self.unconfirmed_settles.take();
+        self.unconfirmed_settles = sum(earlier, consumer.take_unconfirmed());
     }
 
     /// The result of a close. Closes that overlap all get the same.
     pub(super) fn report(&mut self) -> Result<(), FlushError> {
         let unseen = self.producers.drain(..).map(|producer| producer.take_unseen());
-        self.unseen = unseen.fold(self.unseen.take(), sum);
+        let publishes = unseen.fold(self.unseen.take(), sum);
+        self.unseen = sum(publishes, self.unconfirmed_settles.take());
         self.is_reported = true;
         self.unseen.clone().map_or(Ok(()), Err)
     }

@@ -83,6 +83,12 @@ impl Cluster {
         self.endpoints.lock().add_consumer(Arc::<C>::downgrade(inbox));
     }
 
+    /// Ends a consumer, and keeps its unconfirmed settles for [`Cluster::close`].
+    pub(crate) fn end_consumer(&self, consumer: &dyn ConsumerEndpoint) {
+        consumer.abandon();
+        self.endpoints.lock().collect_unconfirmed(consumer);
+    }
+
     /// Resolves when the client is closed.
     pub(crate) async fn closed(&self) {
         self.closing.cancelled().await;
@@ -125,8 +131,11 @@ impl Cluster {
         if endpoints.is_reported {
             return Ok(());
         }
-        endpoints.close(self.config.deadline).await;
+        let consumers = endpoints.close(self.config.deadline).await;
         self.closing.cancel();
+        for consumer in consumers {
+            self.end_consumer(&*consumer);
+        }
         let links: Vec<Arc<Link>> = self.links.lock().drain().map(|(_, link)| link).collect();
         for link in &links {
             link.closed().await;

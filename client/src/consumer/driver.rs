@@ -55,6 +55,7 @@ impl Driver {
             () = inbox.check_expiry() => {}
             () = cluster.closed() => {}
         }
+        cluster.end_consumer(&*inbox);
         inbox.on_driver_ended(ConsumeError::Closed);
     }
 

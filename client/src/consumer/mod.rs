@@ -168,6 +168,9 @@ impl ConsumerBuilder {
         let config = &self.cluster.config;
         let received = config.received.clone();
         let inbox = Arc::new(Inbox::new(prefetch, self.terms, config.deadline, calls, received));
+        if self.owned.is_some() {
+            inbox.mark_queue_as_owned();
+        }
         // From here on, dropping this future closes the consumer.
         let consumer = Consumer {
             inbox: Arc::clone(&inbox),
@@ -359,7 +362,7 @@ impl Consumer {
 
     /// Closes the consumer. It requeues the unsettled messages that the application was handed, and
     /// releases the others. Waits, up to the client's deadline, until every pending settle is
-    /// confirmed or has failed.
+    /// confirmed or has failed. [`Client::close`](crate::Client::close) reports those failures.
     ///
     /// Cancel safe: closing goes on in the background.
     pub async fn close(self) {

@@ -38,6 +38,7 @@ impl Driver {
             () = self.shared.left() => self.shared.end(ConsumeError::Closed),
             () = self.cluster.closed() => self.shared.end(ConsumeError::Closed),
         }
+        self.cluster.end_consumer(&*self.shared);
         // An attach that was under way when the reader ended may have succeeded.
         self.shared.detach();
     }

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use crate::cluster::ConsumerEndpoint;
-use crate::error::{CallError, ConsumeError};
+use crate::error::{CallError, ConsumeError, FlushError};
 use crate::link::{ConsumerHandler, FrameSource, Lane, Link, LinkId};
 
 /// What the application takes next.
@@ -71,6 +71,8 @@ struct State {
     ack_losses: u64,
     /// Held from the drop of the application's handle until the reader ends.
     leaving: Option<TaskTrackerToken>,
+    /// The acknowledgements that the last flush of a closing reader has not confirmed.
+    unconfirmed: Option<FlushError>,
 }
 
 #[derive(Debug)]
@@ -351,6 +353,15 @@ impl State {
             && self.is_flushed()
     }
 
+    /// The acknowledged messages that the stored cursor may lack.
+    fn pending_cursor_acks(&self) -> u64 {
+        if self.terms.cursor.is_none() {
+            return 0;
+        }
+        let sent = self.sent_acks.iter().flat_map(|(_, ranges)| ranges);
+        sent.chain(&self.unsent_acks).map(|range| range.count()).sum()
+    }
+
     fn is_flushed(&self) -> bool {
         self.unsent_acks.is_empty() && self.sent_acks.is_empty()
     }
@@ -482,10 +493,29 @@ impl ConsumerEndpoint for Shared {
 
     fn finish(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            if let Err(error) = self.flush().await {
-                tracing::warn!(%error, "a reader closed with unconfirmed acknowledgements");
+            // Recorded first, because a closing client drops this future at its deadline.
+            let messages = self.state.lock().pending_cursor_acks();
+            let failure =
+                |cause: &str| (messages > 0).then(|| FlushError::unsettled(messages, &cause));
+            self.state.lock().unconfirmed = failure("no leader stored the cursor in time");
+            let flushed = self.flush().await;
+            let mut state = self.state.lock();
+            match flushed {
+                Ok(()) => state.unconfirmed = None,
+                Err(error) => {
+                    tracing::warn!(%error, "a reader closed with unconfirmed acknowledgements");
+                    state.unconfirmed = state.unconfirmed.take().and(failure(&error.to_string()));
+                }
             }
         })
+    }
+
+    fn abandon(&self) {
+        self.end(ConsumeError::Closed);
+    }
+
+    fn take_unconfirmed(&self) -> Option<FlushError> {
+        self.state.lock().unconfirmed.take()
     }
 }
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bellwether_client::PublishError;
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::client::BrokerFrame;
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use futures::FutureExt;
 use futures::future::{join, join_all};
 
@@ -69,6 +70,40 @@ async fn close_takes_one_deadline_however_many_consumers_wait() {
     }
     let deliveries = join_all(consumers.iter_mut().map(|consumer| consumer.next())).await;
     let acks: Vec<_> = deliveries.into_iter().map(|next| next.unwrap().unwrap().ack()).collect();
-    soon("the close", client.close()).await.unwrap();
+    let error = soon("the close", client.close()).await.unwrap_err();
+    assert_eq!((error.failed, error.outcome()), (15, Outcome::Unknown));
+    assert!(matches!(error.first, PublishError::Unsettled { .. }), "{error}");
     assert!(soon("the acks", join_all(acks)).await.iter().all(Result::is_err));
+}
+
+#[tokio::test]
+async fn close_reports_the_unconfirmed_acks_of_a_closed_consumer_and_no_requeue() {
+    let [broker] = brokers().await;
+    let builder = client_builder().deadline(Duration::from_secs(1));
+    let (client, mut session) = connected(&broker, builder).await;
+    let (mut consumer, handle) = consuming(&mut session, client.consumer("orders")).await;
+    session.deliver(handle, 1, 100, &["acked", "rejected", "requeued"]).await;
+    drop(consumer.next().await.unwrap().unwrap().ack());
+    drop(consumer.next().await.unwrap().unwrap().reject());
+    drop(consumer.next().await.unwrap().unwrap().requeue());
+    soon("the consumer's close", consumer.close()).await;
+
+    let error = soon("the close", client.close()).await.unwrap_err();
+    assert_eq!(error.failed, 2);
+    assert!(!error.is_worth_retrying(), "{error}");
+}
+
+/// The running consumer gets the message again, so the failure is over by the time of the close.
+#[tokio::test]
+async fn close_does_not_report_an_ack_that_failed_while_its_consumer_ran() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker, client_builder()).await;
+    let (mut consumer, handle) = consuming(&mut session, client.consumer("orders")).await;
+    session.deliver(handle, 1, 100, &["late"]).await;
+    let acked = consumer.next().await.unwrap().unwrap().ack();
+    let number = session.settle().await.number;
+    let error = ErrorBody::not_done(ErrorCode::Stale, "the message was revoked");
+    session.send(BrokerFrame::SettleFailed { consumer: handle, number, error }).await;
+    soon("the failure", acked).await.unwrap_err();
+    join(soon("the close", client.close()), session.detach()).await.0.unwrap();
 }

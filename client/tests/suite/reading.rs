@@ -2,7 +2,9 @@
 //! broker.
 
 use bellwether_client::admin::QueueId;
-use bellwether_client::{Client, ConsumeError, ReadError, Reader};
+use std::time::Duration;
+
+use bellwether_client::{Client, ClientBuilder, ConsumeError, PublishError, ReadError, Reader};
 use bellwether_protocol::client::{BrokerFrame, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange};
@@ -35,7 +37,14 @@ async fn attach(session: &mut Session, epoch: u64) -> ConsumerHandle {
 }
 
 async fn start(broker: &FakeBroker) -> (Client, Session, Reader, ConsumerHandle) {
-    let connecting = client_builder().connect([broker.socket().to_string()]);
+    start_with(broker, client_builder()).await
+}
+
+async fn start_with(
+    broker: &FakeBroker,
+    builder: ClientBuilder,
+) -> (Client, Session, Reader, ConsumerHandle) {
+    let connecting = builder.connect([broker.socket().to_string()]);
     let (client, mut session) = tokio::join!(connecting, broker.accept());
     let client = client.unwrap();
     let starting = client.reader("events").cursor("billing").start();
@@ -112,4 +121,24 @@ async fn closing_the_client_ends_a_reader_and_stores_what_it_acked_before_its_dr
     assert!((&mut closing).now_or_never().is_none(), "the close did not wait for the cursor");
     session.settled(consumer, settle.number).await;
     soon("the close", closing).await.unwrap();
+}
+
+#[tokio::test]
+async fn closing_the_client_reports_a_cursor_that_was_not_stored() {
+    for is_dropped in [false, true] {
+        let [broker] = brokers().await;
+        let builder = client_builder().deadline(Duration::from_secs(1));
+        let (client, mut session, mut reader, consumer) = start_with(&broker, builder).await;
+        session.deliver(consumer, 1, 0, &["handled"]).await;
+        let handled = soon("a message", reader.next()).await.unwrap();
+        reader.ack(&handled);
+        session.settle().await;
+        if is_dropped {
+            drop(reader);
+            assert_eq!(session.request().await.1, Request::DetachConsumer { consumer });
+        }
+        let error = soon("the close", client.close()).await.unwrap_err();
+        assert_eq!(error.failed, 1);
+        assert!(matches!(error.first, PublishError::Unsettled { .. }), "{error}");
+    }
 }

@@ -21,6 +21,9 @@ pub const RESTORE_HOLDER: u64 = 0;
 /// The holders whose pauses let a deduplicating exchange route, and so confirm. Its messages then
 /// wait in their targets' backlogs. Export it only under a further pause with another holder.
 pub const ROUTING_HOLDERS: std::ops::Range<u64> = (1 << 32)..(1 << 33);
+/// The holders of consistent cuts; see [`BackupStep::BeginCut`]. Their pauses let a deduplicating
+/// exchange route too.
+pub const CUT_HOLDERS: std::ops::Range<u64> = (1 << 31)..(1 << 32);
 /// How long a backup's pause lasts without a renewal.
 pub const BACKUP_LEASE: Duration = Duration::from_secs(60);
 /// How long a restore's pause lasts without a renewal: long enough to repeat the command.
@@ -85,6 +88,20 @@ pub enum BackupStep {
     ImportKeys {
         /// The page.
         page: Bytes,
+    },
+    /// Begins a pause for one of [`CUT_HOLDERS`]. Until that pause ends, the queue keeps the
+    /// messages that leave it, for `ExportCut`. Answered with `Outline`.
+    BeginCut(u64),
+    /// Leaves the messages that are stored from now on out of this holder's cut. Answered with
+    /// `Outline`.
+    EndCut(u64),
+    /// Like an `Export` of the messages that are not in transfer, but includes those that have left
+    /// since `BeginCut`. Fails with `Changed` if the leader does not have them.
+    ExportCut {
+        /// The holder of the cut.
+        holder: u64,
+        /// The offsets to read.
+        within: OffsetRange,
     },
 }
 
@@ -157,9 +174,12 @@ impl BackupStep {
     #[must_use]
     pub fn is_of_restore(&self) -> bool {
         match self {
-            BackupStep::Outline | BackupStep::Export { .. } | BackupStep::ExportKeys { .. } => {
-                false
-            }
+            BackupStep::Outline
+            | BackupStep::Export { .. }
+            | BackupStep::ExportKeys { .. }
+            | BackupStep::BeginCut(_)
+            | BackupStep::EndCut(_)
+            | BackupStep::ExportCut { .. } => false,
             BackupStep::Pause(holder) | BackupStep::Renew(holder) | BackupStep::Resume(holder) => {
                 *holder == RESTORE_HOLDER
             }
@@ -199,6 +219,9 @@ impl Wire for BackupStep {
             }
             BackupStep::ExportKeys { from } => put_variant(out, 8, &[from]),
             BackupStep::ImportKeys { page } => put_variant(out, 9, &[page]),
+            BackupStep::BeginCut(holder) => put_variant(out, 10, &[holder]),
+            BackupStep::EndCut(holder) => put_variant(out, 11, &[holder]),
+            BackupStep::ExportCut { holder, within } => put_variant(out, 12, &[holder, within]),
         }
     }
 
@@ -225,6 +248,12 @@ impl Wire for BackupStep {
             },
             8 => BackupStep::ExportKeys { from: items.next("ExportKeys.from")? },
             9 => BackupStep::ImportKeys { page: items.next("ImportKeys.page")? },
+            10 => BackupStep::BeginCut(items.next("BeginCut.holder")?),
+            11 => BackupStep::EndCut(items.next("EndCut.holder")?),
+            12 => BackupStep::ExportCut {
+                holder: items.next("ExportCut.holder")?,
+                within: items.next("ExportCut.within")?,
+            },
             step => return Err(unknown("backup step", step)),
         };
         items.end()?;

@@ -47,8 +47,8 @@ pub use backlog::{
     StreamReport,
 };
 pub use backup::{
-    BACKUP_LEASE, BackupRequest, BackupResponse, BackupStep, KeyPosition, QueueOutline,
-    RESTORE_HOLDER, RESTORE_LEASE, ROUTING_HOLDERS, SavedCursor,
+    BACKUP_LEASE, BackupRequest, BackupResponse, BackupStep, CUT_HOLDERS, KeyPosition,
+    QueueOutline, RESTORE_HOLDER, RESTORE_LEASE, ROUTING_HOLDERS, SavedCursor,
 };
 pub use balance::{
     BalanceReport, BrokerUsage, LoadReport, MoveDetail, Placement, PlacementChange, ReplicaLoad,

@@ -401,6 +401,15 @@ impl Logs {
         self.disk_level() != DiskLevel::Ok || free > 0 && free < self.shared.disk_warn_bytes
     }
 
+    /// Whether free space is within two segments of a level that throttles or refuses publishes, so
+    /// that data which is kept by choice should go.
+    #[must_use]
+    pub fn is_space_scarce(&self) -> bool {
+        let free = self.shared.metrics.disk_free_bytes.load(Relaxed);
+        let level = self.shared.disk_warn_bytes.max(self.shared.disk_low_bytes.load(Relaxed));
+        self.is_disk_filling() || free > 0 && free < level + 2 * self.segment_bytes()
+    }
+
     /// Hands all buffered entries to the journal thread.
     pub fn flush(&mut self) {
         self.report_cache_bytes();

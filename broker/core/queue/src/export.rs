@@ -8,6 +8,7 @@ use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::saved::{PAGE_MESSAGES_MAX, PAGE_RUNS_MAX, PAGE_TARGETS_MAX};
 
 use crate::Queue;
+use crate::cut::MissingCut;
 use crate::dead_letters::REASONS;
 use crate::offset_set::OffsetSet;
 use crate::state::State;
@@ -33,6 +34,26 @@ impl Queue {
         let mut delivered = serving.window.redelivered().clone();
         delivered.extend(serving.consumers().in_flight_ranges());
         self.export_with(within, &delivered)
+    }
+
+    /// Like [`Queue::export`], with the messages that have left since this holder's cut began.
+    ///
+    /// # Errors
+    /// This replica does not have the cut.
+    pub fn export_cut(
+        &self,
+        holder: u64,
+        mut within: OffsetRange,
+    ) -> Result<Vec<ExportedRun>, MissingCut> {
+        let departed = self.departed_from_cut(holder)?;
+        let mut runs = self.export(within);
+        // Other messages of the queue may follow that page, and this one must not pass them.
+        if let Some(last) = runs.last() {
+            within.end = last.run.end;
+        }
+        runs.extend(unsettled(departed, &departed.unsettled, within).take(PAGE_RUNS_MAX));
+        runs.sort_unstable_by_key(|exported| exported.position);
+        Ok(page(runs.into_iter()))
     }
 
     /// `delivered` holds the messages that a restored queue must mark as redelivered (G5).

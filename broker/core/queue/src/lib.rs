@@ -95,6 +95,7 @@ mod browse;
 mod checkpoint;
 mod clock_offsets;
 mod consumer_log;
+mod cut;
 mod dead_letter_transfer;
 mod dead_letters;
 mod deduplication;
@@ -153,6 +154,7 @@ pub use backlog_sizes::Measuring;
 pub use browse::{BROWSE_RUNS_MAX, BrowsedRun};
 pub use checkpoint::{CHECKPOINT_VERSION, RestoreError, checkpoint_version};
 pub use clock_offsets::ClockOffsets;
+pub use cut::MissingCut;
 pub use dead_letter_transfer::RoutingPoint;
 pub use dead_letters::TRANSFER_MESSAGES_MAX;
 pub use deduplication::Admission;
@@ -178,6 +180,7 @@ pub use salvage::{LogUse, OFFSET_JUMP, Salvage, Salvaged};
 pub use schedule::SCHEDULED_MAX;
 pub use screening::{Screened, Submission};
 
+use cut::Cuts;
 use leader::LeaderState;
 use offset_set::ALL_OFFSETS;
 use retries::Retries;
@@ -197,6 +200,7 @@ pub struct Queue {
     restored: Offset,
     /// The dead letters that were most recently transferred to other queues.
     recent_dead_letters: VecDeque<OffsetRange>,
+    cuts: Cuts,
     guards: Guards,
 }
 
@@ -260,6 +264,7 @@ impl Queue {
             matches!(record, Record::CompleteTransfer { .. } | Record::TransferProgress { .. });
         let moved: Option<OffsetSet> =
             ends_transfer.then(|| self.state.dead_letters.moved().collect());
+        self.cuts.before_apply(&self.state, record);
         self.state.apply(base, record, &mut gone)?;
         if cfg!(debug_assertions) {
             self.state.assert_invariants();

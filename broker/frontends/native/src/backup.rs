@@ -9,7 +9,7 @@ use bellwether_protocol::ids::{OffsetRange, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_protocol::saved::{SavedPage, SavedRun};
 use bellwether_shard::names::QueueKind;
-use bellwether_shard::shard::browse::no_lease_error;
+use bellwether_shard::shard::browse::{ExportedMessages, no_lease_error};
 use bellwether_shard::shard::input::{BackupInput, ShardInput};
 use tokio::sync::oneshot;
 
@@ -34,10 +34,8 @@ pub(super) async fn execute(
             return Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text));
         }
     }
-    if let BackupStep::Export { in_transfer, within } = step {
-        return export(service, (queue, &name), in_transfer, within)
-            .await
-            .map(BackupResponse::Page);
+    if let Some((which, within)) = export_of(&step) {
+        return export(service, (queue, &name), which, within).await.map(BackupResponse::Page);
     }
     let (bytes_max, mut targets) = (service.limits.message_bytes_max as usize, BTreeMap::new());
     if let BackupStep::Import { page, .. } = &step {
@@ -57,14 +55,24 @@ pub(super) async fn execute(
     Ok(response)
 }
 
+/// What `step` reads, if it is an export of messages.
+fn export_of(step: &BackupStep) -> Option<(ExportedMessages, OffsetRange)> {
+    if let BackupStep::ExportCut { holder, within } = *step {
+        return Some((ExportedMessages::OfCut(holder), within));
+    }
+    let BackupStep::Export { in_transfer, within } = *step else { return None };
+    let which = if in_transfer { ExportedMessages::InTransfer } else { ExportedMessages::Stored };
+    Some((which, within))
+}
+
 async fn export(
     service: &Service,
     (queue, name): (QueueId, &QueueName),
-    in_transfer: bool,
+    which: ExportedMessages,
     within: OffsetRange,
 ) -> Result<SavedPage, ErrorBody> {
     let (reply, answered) = oneshot::channel();
-    let input = ShardInput::Export { queue, in_transfer, within, reply };
+    let input = ShardInput::Export { queue, which, within, reply };
     service.shards.send(service.shards.shard_of(queue), input).await;
     let read = await_shard(service, queue, Outcome::NotDone, answered).await?;
     // A deposed leader could return messages that its successor has settled.

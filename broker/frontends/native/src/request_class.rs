@@ -146,7 +146,10 @@ fn of_statistics(request: &StatsRequest) -> Class {
 fn of_backup(step: &BackupStep) -> Class {
     match step {
         BackupStep::Outline
+        | BackupStep::BeginCut(_)
+        | BackupStep::EndCut(_)
         | BackupStep::Export { .. }
+        | BackupStep::ExportCut { .. }
         | BackupStep::Import { .. }
         | BackupStep::ExportKeys { .. }
         | BackupStep::ImportKeys { .. } => lookup(Source::Shards),

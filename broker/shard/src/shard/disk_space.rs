@@ -1,4 +1,5 @@
-//! A shard on a full disk: polls its paused followers, and reports the broker's readiness.
+//! A shard on a full disk: frees what backups pin, polls its paused followers, and reports the
+//! broker's readiness.
 
 use bellwether_journal::DiskLevel;
 
@@ -8,6 +9,9 @@ use crate::telemetry::health::HealthIssue;
 
 impl Shard {
     pub(super) fn poll_disk_space(&mut self) {
+        if self.context.logs.is_space_scarce() {
+            self.queues.values_mut().for_each(|queue| queue.log_mut().abandon_cuts());
+        }
         if self.has_paused_replicas() {
             self.context.logs.request_space();
             let paused = self.queues.iter().filter(|(_, queue)| queue.log().awaits_space());

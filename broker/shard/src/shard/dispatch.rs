@@ -131,8 +131,8 @@ impl Shard {
                 Ok(browser) => browser.browse(look, reply),
                 Err(error) => send_reply(reply, Err(error)),
             },
-            ShardInput::Export { queue, in_transfer, within, reply } => match self.browser(queue) {
-                Ok(browser) => browser.export(in_transfer, within, reply),
+            ShardInput::Export { queue, which, within, reply } => match self.browser(queue) {
+                Ok(browser) => browser.export(which, within, reply),
                 Err(error) => send_reply(reply, Err(error)),
             },
             ShardInput::Backup { queue, input } => self.request(queue, Request::Backup(input)),

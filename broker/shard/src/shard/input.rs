@@ -34,7 +34,7 @@ use tokio::sync::oneshot;
 
 use super::dead_letter_port::TransferResult;
 pub use super::lease::{ConnectionId, Lease, LeaseGrants, Leases};
-use super::log::browse::{BrowseRange, BrowseReply};
+use super::log::browse::{BrowseRange, BrowseReply, ExportedMessages};
 use super::salvage::{SalvageAnswer, SalvageStep};
 use super::statistics::StatisticsQuery;
 use crate::telemetry::metrics::queues::{QueueSelection, ShardSample};
@@ -134,7 +134,7 @@ pub enum ShardInput {
     /// Reads messages of a queue led here without consuming them.
     Browse { queue: QueueId, look: BrowseRange, reply: BrowseReply },
     /// Reads a page of a backup; see [`BackupStep::Export`].
-    Export { queue: QueueId, in_transfer: bool, within: OffsetRange, reply: BrowseReply },
+    Export { queue: QueueId, which: ExportedMessages, within: OffsetRange, reply: BrowseReply },
     /// Any other step of a backup or a restore.
     Backup { queue: QueueId, input: Box<BackupInput> },
     /// Replies with a publisher's last id, once that and `fence` are committed.

@@ -319,12 +319,14 @@ impl Shard {
                     true => vec![queue.log().machine().retained_extent()],
                     false => queue.log().machine().unsettled_in(need.offsets),
                 };
-                live.push(LiveMessages {
+                let mut messages = LiveMessages {
                     queue: need.queue,
                     unsettled,
                     unsettled_now: None,
                     is_long_lived,
-                });
+                };
+                queue.log().keep_pinned(need, &mut messages);
+                live.push(messages);
             } else {
                 self.context.guards.held(Guard::CompactionKeepsUnsettled);
             }

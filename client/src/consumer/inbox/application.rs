@@ -134,11 +134,20 @@ impl Inbox {
         then(&mut self.state.lock().settles)
     }
 
+    pub(in crate::consumer) fn mark_queue_as_owned(&self) {
+        self.state.lock().owns_queue = true;
+    }
+
     /// Stops the consumer, and has the driver detach it, which requeues the messages that the
     /// application holds.
     pub(in crate::consumer) fn close(&self) {
         self.stop();
-        self.state.lock().closed = true;
+        let mut state = self.state.lock();
+        state.closed = true;
+        if !state.owns_queue {
+            state.settles.begin_closing();
+        }
+        drop(state);
         self.driver_wakeup.notify_one();
         self.changed.notify_waiters();
     }

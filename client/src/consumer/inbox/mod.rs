@@ -91,6 +91,8 @@ struct State {
     stopped: bool,
     /// The driver is to detach once the settles are resolved. Implies `stopped`.
     closed: bool,
+    /// The queue is deleted with this consumer, so its last settles do not matter.
+    owns_queue: bool,
     /// The driver has finished.
     left: bool,
     /// The broker's leader hint.

@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 
 use super::Inbox;
 use crate::cluster::ConsumerEndpoint;
+use crate::error::{ConsumeError, FlushError};
 use crate::link::{ConsumerHandler, LinkId};
 
 impl ConsumerHandler for Inbox {
@@ -50,5 +51,13 @@ impl ConsumerEndpoint for Inbox {
 
     fn finish(&self) -> BoxFuture<'_, ()> {
         Box::pin(Inbox::finish(self))
+    }
+
+    fn abandon(&self) {
+        self.end(ConsumeError::Closed);
+    }
+
+    fn take_unconfirmed(&self) -> Option<FlushError> {
+        self.with_settles(|settles| settles.take_unconfirmed())
     }
 }

@@ -12,7 +12,7 @@ use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use super::disposition::Disposition;
 use super::ranges::Ranges;
-use crate::error::SettleError;
+use crate::error::{FlushError, SettleError};
 
 /// The maximum number of ranges per frame, far below any frame size limit.
 const RANGES_MAX: usize = 4096;
@@ -62,6 +62,10 @@ pub(crate) struct Settles {
     open: VecDeque<PendingSettle>,
     /// Failed tickets whose receipts are still held.
     failures: HashMap<Ticket, Failed>,
+    /// Whether the consumer is closing, so that it cannot handle a redelivery.
+    is_closing: bool,
+    /// The settles that have failed since then.
+    unconfirmed: Option<FlushError>,
 }
 
 #[derive(Debug)]
@@ -83,6 +87,8 @@ struct PendingSettle {
     /// One of its messages was revoked afterwards, so it refers to an earlier delivery than the one
     /// that may now be outstanding.
     late: bool,
+    /// The messages that it removes from the queue. A requeue removes none.
+    removed: u64,
     receipts: u32,
     wakers: Vec<Waker>,
 }
@@ -141,8 +147,23 @@ impl Settles {
             }
             None => self.open_batch(disposition),
         };
-        self.filling[at].ranges.insert(range);
-        self.filling[at].ticket
+        let batch = &mut self.filling[at];
+        batch.ranges.insert(range);
+        let (ticket, is_requeue) =
+            (batch.ticket, batch.disposition.settlement == Settlement::Return);
+        if !is_requeue && let Some(open) = self.open_mut(ticket) {
+            open.removed += range.count();
+        }
+        ticket
+    }
+
+    /// From now on, failed settles are kept for [`Settles::take_unconfirmed`].
+    pub(crate) fn begin_closing(&mut self) {
+        self.is_closing = true;
+    }
+
+    pub(crate) fn take_unconfirmed(&mut self) -> Option<FlushError> {
+        self.unconfirmed.take()
     }
 
     fn open_batch(&mut self, disposition: Disposition) -> usize {
@@ -271,7 +292,11 @@ impl Settles {
         let Some(open) = self.open_mut(ticket).filter(|open| !open.is_resolved()) else { return };
         open.progress = Progress::Resolved;
         wake.append(&mut open.wakers);
-        let receipts = open.receipts;
+        let PendingSettle { receipts, removed, .. } = *open;
+        if self.is_closing && removed > 0 {
+            self.unconfirmed.get_or_insert_with(|| FlushError::unsettled(0, &error)).failed +=
+                removed;
+        }
         if receipts > 0 {
             self.failures.insert(ticket, Failed { error, receipts });
         }
@@ -343,6 +368,9 @@ impl Settles {
             // Append, so that frames are sent in number order.
             let at = self.open_batch(disposition);
             let frame = self.filling.remove(at);
+            if let Some(open) = self.open_mut(frame.ticket) {
+                open.removed = ranges.count();
+            }
             self.sealed.push_back(SettleBatch { ranges, ..frame });
         }
         self.trim();

@@ -257,3 +257,41 @@ async fn killed_restore_resumes_without_duplicates() {
     assert!(text.contains("corrupt at byte") && text.contains("Nothing was published"), "{text}");
     assert_eq!(enqueued(&scenario, "orders").await, before + MESSAGES);
 }
+
+/// Suspends a backup of `orders` midway, and removes all messages meanwhile.
+async fn backup_overtaken_by_a_purge(scenario: &Scenario, file: &Path) -> Child {
+    fill(scenario, "orders").await;
+    let arguments = ["backup", "--data", file.to_str().unwrap()];
+    let backup = suspended_backup(scenario, &arguments, file).await;
+    assert_eq!(scenario.driver.client().purge("orders").await.unwrap(), MESSAGES);
+    backup
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_leader_has_the_messages_that_left_during_a_backup() {
+    let mut scenario = Scenario::with(BrokerOptions::default()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let backup = backup_overtaken_by_a_purge(&scenario, &dir.path().join("orders.backup")).await;
+    scenario.cluster.kill_leader_of("orders").await.unwrap();
+    signal(&backup, Signal::CONT);
+    assert_eq!(json_output(backup).await["messages"], MESSAGES);
+}
+
+/// A broker writes a checkpoint when it stops, and no checkpoint holds the messages of a cut.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_begins_again_after_every_replica_has_restarted() {
+    let mut scenario = Scenario::with(BrokerOptions::default()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let backup = backup_overtaken_by_a_purge(&scenario, &dir.path().join("orders.backup")).await;
+    let later = scenario.publish("orders", 10).await;
+    for broker in scenario.cluster.brokers() {
+        broker.terminate().unwrap();
+    }
+    for broker in scenario.cluster.brokers() {
+        assert!(broker.end(TIMEOUT).await.unwrap().success());
+    }
+    scenario.cluster.start_brokers().await.unwrap();
+    scenario.cluster.whole(&["orders"]).await.unwrap();
+    signal(&backup, Signal::CONT);
+    assert_eq!(json_output(backup).await["messages"], later.len());
+}

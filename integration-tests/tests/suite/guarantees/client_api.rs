@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_client::{
-    Client, Delivery, Message, Overflow, Producer, QueueLimits, QueueOptions, Verdict,
+    Client, Delivery, Message, Overflow, Producer, PublishError, QueueLimits, QueueOptions, Verdict,
 };
 use futures::FutureExt as _;
 use futures::future::join_all;
@@ -202,10 +202,17 @@ async fn work(brokers: Vec<String>, index: u64, history: Shared) {
             match choose(3) {
                 0 => in_time(consumer.close()).await,
                 1 => drop(consumer),
-                _ => in_time(client.clone().close()).await.unwrap(),
+                _ => close_consuming(client.clone()).await,
             }
         }
-        in_time(client.close()).await.unwrap();
+        close_consuming(client).await;
+    }
+}
+
+/// Closes a client that has published nothing. The failover can leave its last acks unconfirmed.
+async fn close_consuming(client: Client) {
+    if let Err(error) = in_time(client.close()).await {
+        assert!(matches!(error.first, PublishError::Unsettled { .. }), "{error}");
     }
 }
 

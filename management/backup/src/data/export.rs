@@ -1,12 +1,16 @@
 //! Saves a paused queue with its state: first the messages in transfer, then all others up to the
-//! end that the queue had when its turn began.
+//! end of the cut. Without a cut, that is the end that the queue had when its turn began.
 
 use bellwether_client::admin::Offset;
 use bellwether_client::backup::QueueBackup;
-use bellwether_client::{Client, QueueSummary};
+use bellwether_client::{Client, QueryError, QueueSummary};
+use bellwether_protocol::client::QueueOutline;
 use bellwether_protocol::ids::{OffsetRange, POSITION_MAX};
+use bellwether_protocol::saved::SavedPage;
 use bellwether_shard::names::QueueKind;
+use bytes::Bytes;
 
+use super::cut::QueueCut;
 use super::format::QueueBegin;
 use super::link_cursors::LinkCursors;
 use super::outline::Outline;
@@ -16,19 +20,16 @@ use crate::{Failure, Meter};
 pub async fn save(
     client: &Client,
     summary: &QueueSummary,
+    cut: Option<QueueCut>,
     link_cursors: &LinkCursors,
     part: &mut BackupWriter,
     meter: &mut dyn Meter,
 ) -> Result<Turn, Failure> {
     let QueueSummary { name, id, .. } = summary;
     let mut queue = QueueBackup::new(client, summary);
-    // A key that is newer than the last saved message would drop the resend of a lost one.
-    let keys = match queue.export_keys().await {
-        Ok(pages) => pages,
-        Err(error) => return part.leave_out(name, &error),
-    };
-    let mut outline = match queue.outline().await {
-        Ok(outline) => outline,
+    let holder = cut.as_ref().map(|cut| cut.holder);
+    let (keys, mut outline) = match keys_and_outline(&mut queue, cut).await {
+        Ok(found) => found,
         Err(error) => return part.leave_out(name, &error),
     };
     link_cursors.rewind(*id, &mut outline);
@@ -36,7 +37,8 @@ pub async fn save(
     let outline = Some(Outline::of(outline, QueueKind::of(*id).is_stream()));
     part.queue(QueueBegin { name: name.to_string(), id: id.to_string(), until: end.0, outline })?;
     for (in_transfer, end) in [(true, Offset(POSITION_MAX)), (false, end)] {
-        let mut answer = queue.export(in_transfer, OffsetRange::new(Offset(0), end)).await;
+        let all = OffsetRange::new(Offset(0), end);
+        let mut answer = read_page(&mut queue, in_transfer, holder, all).await;
         loop {
             let page = match answer {
                 Ok(page) => page,
@@ -47,7 +49,8 @@ pub async fn save(
             let rest = OffsetRange { first: last.first.plus(last.count()), end };
             // Fetch the next page while writing this one.
             let write = async { tokio::task::block_in_place(|| part.page(&page)) };
-            let (next, written) = tokio::join!(queue.export(in_transfer, rest), write);
+            let (next, written) =
+                tokio::join!(read_page(&mut queue, in_transfer, holder, rest), write);
             written?;
             answer = next;
         }
@@ -56,4 +59,30 @@ pub async fn save(
         tokio::task::block_in_place(|| part.keys(page))?;
     }
     part.end_queue().map(Turn::Saved)
+}
+
+/// No key is newer than the outline's end. Such a key would drop the resend of a lost message.
+async fn keys_and_outline(
+    queue: &mut QueueBackup,
+    cut: Option<QueueCut>,
+) -> Result<(Vec<Bytes>, QueueOutline), QueryError> {
+    let Some(cut) = cut else {
+        let keys = queue.export_keys().await?;
+        return Ok((keys, queue.outline().await?));
+    };
+    let mut keys = queue.export_keys_below(cut.keys_end).await?;
+    keys.extend(cut.publishing_ids);
+    Ok((keys, cut.outline))
+}
+
+async fn read_page(
+    queue: &mut QueueBackup,
+    in_transfer: bool,
+    cut_holder: Option<u64>,
+    within: OffsetRange,
+) -> Result<SavedPage, QueryError> {
+    match cut_holder {
+        Some(holder) if !in_transfer => queue.export_cut(holder, within).await,
+        Some(_) | None => queue.export(in_transfer, within).await,
+    }
 }

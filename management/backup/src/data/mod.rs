@@ -1,6 +1,7 @@
 //! Data backups: copies queued messages to a file without consuming them, and restores them.
 
 mod contents;
+mod cut;
 mod early_pause;
 mod export;
 mod format;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{ErrorCode, QueryError, QueueName};
-use bellwether_protocol::client::{BACKUP_LEASE, RESTORE_HOLDER, ROUTING_HOLDERS};
+use bellwether_protocol::client::{BACKUP_LEASE, CUT_HOLDERS, RESTORE_HOLDER, ROUTING_HOLDERS};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
@@ -34,6 +34,11 @@ impl Pauses {
         Pauses::new(rand::random_range(ROUTING_HOLDERS.end..u64::MAX))
     }
 
+    /// The queues keep the messages that leave them. [`Cut`](super::cut::Cut) begins these pauses.
+    pub fn for_cut() -> Pauses {
+        Pauses::new(rand::random_range(CUT_HOLDERS))
+    }
+
     pub fn for_restore() -> Pauses {
         Pauses::new(RESTORE_HOLDER)
     }
@@ -44,9 +49,18 @@ impl Pauses {
         Pauses { holder, queues, renewer }
     }
 
+    pub fn holder(&self) -> u64 {
+        self.holder
+    }
+
+    /// Renews and ends the pauses of these queues too.
+    pub async fn track(&self, queues: impl Iterator<Item = QueueBackup>) {
+        self.queues.lock().await.extend(queues);
+    }
+
     /// For a backup, this and the other steps return the queues that have not answered.
     pub async fn add(&self, queues: Vec<QueueBackup>) -> Result<Vec<QueueName>, Failure> {
-        self.queues.lock().await.extend(queues.iter().cloned());
+        self.track(queues.iter().cloned()).await;
         self.each(queues, async |queue| queue.pause(self.holder).await).await
     }
 

@@ -1,4 +1,5 @@
-//! Data backup creation: pauses the transfers of the selected queues, and saves the queues in turn.
+//! Data backup creation: pauses the transfers of the selected queues, takes a consistent cut of
+//! them, and saves the queues in turn.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -12,6 +13,7 @@ use bellwether_shard::names::QueueKind;
 use futures::future::join_all;
 use uuid::Uuid;
 
+use super::cut::{Cut, QueueCut};
 use super::early_pause::EarlyPause;
 use super::format::{Begin, QueueEnd};
 use super::link_cursors::LinkCursors;
@@ -23,8 +25,14 @@ use crate::{Console, Failure, Interrupts, Meter, Selection};
 
 /// How often the queues are listed again to find those that were declared meanwhile.
 const RELISTINGS_MAX: usize = 3;
+/// How often a backup begins if a leader has lost its part of the cut.
+const ATTEMPTS_MAX: usize = 3;
 /// How long a backup that has failed or was interrupted tries to end its pauses.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NOT_ONE_CUT: &str = "the backup is not one consistent cut, so it can lack a message that an \
+    application moved between queues meanwhile; upgrade all brokers, then run \
+    `bellwether cluster finalize-upgrade`";
 
 /// What a backup has written. Without any `kept` queue, it has left no file.
 #[derive(Default)]
@@ -43,18 +51,41 @@ impl Saved {
     }
 }
 
+enum Attempt {
+    Saved(Saved),
+    /// A leader has lost its part of the cut, for this reason.
+    CutLost(String),
+}
+
 struct BackupPauses {
     /// Of all queues, for the whole backup.
     transfers: Pauses,
+    /// Of each queue, until it is saved.
+    cut: Pauses,
     /// Of an exchange's queue, while it is read.
     routing: Pauses,
 }
 
 impl BackupPauses {
+    fn new() -> BackupPauses {
+        BackupPauses {
+            transfers: Pauses::for_backup(),
+            cut: Pauses::for_cut(),
+            routing: Pauses::for_export(),
+        }
+    }
+
+    /// Stops asking these queues.
+    async fn forget(&self, is_lost: impl Fn(&QueueName) -> bool) {
+        self.transfers.forget(&is_lost).await;
+        self.cut.forget(&is_lost).await;
+    }
+
     /// Returns the queues that have not answered.
     async fn end(&self) -> Result<Vec<QueueName>, Failure> {
-        let (routing, transfers) = tokio::join!(self.routing.end(), self.transfers.end());
-        Ok([routing?, transfers?].concat())
+        let (routing, cut, transfers) =
+            tokio::join!(self.routing.end(), self.cut.end(), self.transfers.end());
+        Ok([routing?, cut?, transfers?].concat())
     }
 }
 
@@ -78,7 +109,31 @@ pub(crate) async fn save_after(
     console: &dyn Console,
     interrupts: &mut dyn Interrupts,
 ) -> Result<Saved, Failure> {
-    let pauses = BackupPauses { transfers: Pauses::for_backup(), routing: Pauses::for_export() };
+    let mut attempts = 1;
+    loop {
+        match attempt(early, client, file, selection, console, interrupts).await? {
+            Attempt::Saved(saved) => return Ok(saved),
+            Attempt::CutLost(why) if attempts == ATTEMPTS_MAX => {
+                return Err(Failure::NotDone(format!(
+                    "{why}. The backup gave up after {ATTEMPTS_MAX} attempts; run the command \
+                     again once no broker is restarting"
+                )));
+            }
+            Attempt::CutLost(why) => console.notice(&format!("{why}; beginning again")),
+        }
+        attempts += 1;
+    }
+}
+
+async fn attempt(
+    early: Option<&EarlyPause>,
+    client: &Client,
+    file: &Path,
+    selection: &Selection,
+    console: &dyn Console,
+    interrupts: &mut dyn Interrupts,
+) -> Result<Attempt, Failure> {
+    let pauses = BackupPauses::new();
     // Dropping the writer deletes the partial file.
     let written = write(client, file, selection, (&pauses, early), console);
     let saved = interrupts.interruptible(written).await;
@@ -103,9 +158,9 @@ async fn write(
     client: &Client,
     file: &Path,
     selection: &Selection,
-    (BackupPauses { transfers: pauses, routing }, early): (&BackupPauses, Option<&EarlyPause>),
+    (pauses, early): (&BackupPauses, Option<&EarlyPause>),
     console: &dyn Console,
-) -> Result<Saved, Failure> {
+) -> Result<Attempt, Failure> {
     let mut queues = selected_queues(client, selection).await?;
     let names = Vec::from_iter(queues.iter().map(|queue| queue.name.as_str()));
     selection.check_matched(&names, &format!("virtual host {}", client.virtual_host()))?;
@@ -121,7 +176,11 @@ async fn write(
     let mut unreadable = Unreadable::default();
     let mut link_cursors = early.map(|early| early.link_cursors.clone()).unwrap_or_default();
     probe(client, &queues, &mut unreadable, &mut link_cursors).await?;
-    queues = pause_all(client, selection, queues, pauses, &mut unreadable).await?;
+    queues = pause_all(client, selection, queues, &pauses.transfers, &mut unreadable).await?;
+    let mut cut = take_cut(client, selection, &mut queues, pauses, &mut unreadable).await?;
+    if cut.is_none() {
+        saved.warnings.push(NOT_ONE_CUT.to_owned());
+    }
     if let Some(early) = early {
         saved.warnings.extend(early.check(&queues, &unreadable).await?);
     }
@@ -130,13 +189,27 @@ async fn write(
     for queue in queues {
         let turn = if unreadable.contains(&queue.name) {
             Turn::Stopped
-        } else if exchange_of_delay_queue(queue.name.as_str()).is_some() {
-            save_exchange(client, &queue, routing, &mut part, &mut *meter).await?
         } else {
-            export::save(client, &queue, &link_cursors, &mut part, &mut *meter).await?
+            match cut.as_mut().and_then(|cut| cut.take(&queue)).transpose() {
+                Err(error) => part.leave_out(&queue.name, &error)?,
+                Ok(of_cut) if exchange_of_delay_queue(queue.name.as_str()).is_some() => {
+                    save_exchange(client, &queue, of_cut, &pauses.routing, &mut part, &mut *meter)
+                        .await?
+                }
+                Ok(of_cut) => {
+                    export::save(client, &queue, of_cut, &link_cursors, &mut part, &mut *meter)
+                        .await?
+                }
+            }
         };
         match turn {
-            Turn::Saved(end) => saved.kept.push((queue.name, end)),
+            Turn::Saved(end) => {
+                if let Some(cut) = &mut cut {
+                    cut.release(&queue);
+                }
+                saved.kept.push((queue.name, end));
+            }
+            Turn::CutLost(why) => return Ok(Attempt::CutLost(why)),
             Turn::Stopped => saved.stopped.push(queue.name.to_string()),
             Turn::Silent => {
                 saved.stopped.push(queue.name.to_string());
@@ -152,7 +225,8 @@ async fn write(
             Turn::Deleted => saved.left_out.push(queue.name.to_string()),
         }
     }
-    let silent = pauses.check().await?;
+    let silent = pauses.transfers.check().await?;
+    pauses.forget(|name| silent.contains(name)).await;
     for (name, _) in &saved.kept {
         if silent.contains(name) || unreadable.contains(name) {
             let warning = format!(
@@ -166,13 +240,52 @@ async fn write(
     if !saved.kept.is_empty() {
         tokio::task::block_in_place(|| part.finish())?;
     }
-    Ok(saved)
+    Ok(Attempt::Saved(saved))
+}
+
+/// Takes the cut of the paused `queues`, and adds any new queue that an application may have moved
+/// messages to before the cut began. `None` if the cluster's upgrade is not finalized.
+async fn take_cut<'a>(
+    client: &'a Client,
+    selection: &Selection,
+    queues: &mut Vec<QueueSummary>,
+    pauses: &'a BackupPauses,
+    unreadable: &mut Unreadable,
+) -> Result<Option<Cut<'a>>, Failure> {
+    let mut cut = Cut::new(client, &pauses.cut);
+    let mut begun = HashSet::new();
+    for round in 0..=RELISTINGS_MAX {
+        if round > 0 {
+            *queues = selected_queues(client, selection).await?;
+        }
+        let mut new = Vec::from_iter(queues.iter().filter(|queue| begun.insert(queue.id)));
+        new.retain(|queue| !unreadable.contains(&queue.name));
+        if new.is_empty() {
+            break;
+        }
+        if round > 0 {
+            let unpaused = new.iter().map(|queue| QueueBackup::new(client, queue)).collect();
+            unreadable.add(client, pauses.transfers.add(unpaused).await?).await?;
+            new.retain(|queue| !unreadable.contains(&queue.name));
+        }
+        cut.begin(&new, unreadable).await?;
+        pauses.forget(|name| unreadable.contains(name)).await;
+        if !cut.is_supported() {
+            unreadable.add(client, pauses.cut.end().await?).await?;
+            pauses.cut.forget(|_| true).await;
+            return Ok(None);
+        }
+    }
+    cut.end(queues, unreadable).await?;
+    pauses.forget(|name| unreadable.contains(name)).await;
+    Ok(Some(cut))
 }
 
 /// Saves an exchange's queue. A message that was routed between two of its pages would be in neither.
 async fn save_exchange(
     client: &Client,
     queue: &QueueSummary,
+    cut: Option<QueueCut>,
     routing: &Pauses,
     part: &mut BackupWriter,
     meter: &mut dyn Meter,
@@ -180,7 +293,7 @@ async fn save_exchange(
     if !routing.add(vec![QueueBackup::new(client, queue)]).await?.is_empty() {
         return Ok(Turn::Silent);
     }
-    let turn = export::save(client, queue, &LinkCursors::default(), part, meter).await?;
+    let turn = export::save(client, queue, cut, &LinkCursors::default(), part, meter).await?;
     if matches!(turn, Turn::Saved(_)) {
         // The check of the other pause reports a queue that no longer answers.
         routing.check().await?;

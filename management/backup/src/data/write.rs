@@ -6,7 +6,7 @@ use std::io::{BufWriter, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use bellwether_client::{QueryError, QueueName};
+use bellwether_client::{ErrorCode, QueryError, QueueName};
 use bellwether_management::operations::text::hex;
 use bellwether_protocol::saved::SavedPage;
 use bytes::Bytes;
@@ -124,6 +124,9 @@ impl BackupWriter {
         let turn = match error {
             QueryError::NoSuchQueue { .. } => Turn::Deleted,
             QueryError::QueueStopped { .. } => Turn::Stopped,
+            QueryError::Refused { code: ErrorCode::Changed, message } => {
+                Turn::CutLost(message.clone())
+            }
             _ if is_silence(error) => Turn::Silent,
             _ => return Err(Failure::NotDone(format!("queue {name}: {error}"))),
         };
@@ -209,4 +212,6 @@ pub enum Turn {
     Stopped,
     /// No leader answered within the timeout.
     Silent,
+    /// The leader no longer has the queue's part of the cut, for this reason.
+    CutLost(String),
 }

@@ -62,8 +62,9 @@ pub async fn save(
         found.parameters = parameters;
     }
     if found.parameters.iter().any(|link| link.stopped) {
-found.format = FORMAT_WITH_STOPPED_LINKS; }
-if found.parameters.iter().any(ParameterJson::has_remote_end) {
+        found.format = FORMAT_WITH_STOPPED_LINKS;
+    }
+    if found.parameters.iter().any(ParameterJson::has_remote_end) {
         found.cluster = Some(client.cluster_id().await?.to_string());
     }
     found.placements = placements::read(client, found.queues.keys().cloned().collect()).await?;

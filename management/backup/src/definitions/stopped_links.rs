@@ -72,7 +72,7 @@ mod tests {
         let mut wanted =
             parse(include_bytes!("../../fixtures/definitions-format-14.json")).unwrap();
         assert_eq!(wanted.cluster.as_deref(), Some(SAVED));
-        
+
         stop_if_foreign(&mut wanted, SAVED);
         assert!(wanted.parameters[0].parameter().unwrap().is_stopped);
     }

@@ -132,7 +132,7 @@ fn the_rack_floor_is_neither_restored_nor_a_conflict() {
 fn a_backup_round_trips_and_a_newer_format_is_refused() {
     let text = serde_json::to_vec(&definitions()).unwrap();
     assert_eq!(parse(&text), Ok(definitions()));
-    let error = parse(br#"{"format": 14, "something": "else"}"#).unwrap_err();
+    let error = parse(br#"{"format": 15, "something": "else"}"#).unwrap_err();
     assert!(error.contains("format 14") && error.contains("up to 13"), "{error}");
     assert!(parse(b"[]").unwrap_err().contains("not a definitions backup"));
 }

@@ -7,7 +7,7 @@ use bellwether_protocol::saved::{Departure, DepartureReason, SavedPage, SavedRun
 
 use super::*;
 
-pub fn requests() -> [(&'static str, Request); 9] {
+pub fn requests() -> [(&'static str, Request); 12] {
     let within = OffsetRange::new(Offset(1), Offset(9));
     let steps = [
         ("BackupOutline", BackupStep::Outline),
@@ -22,6 +22,9 @@ pub fn requests() -> [(&'static str, Request); 9] {
         ),
         ("BackupExportKeys", BackupStep::ExportKeys { from: Default::default() }),
         ("BackupImportKeys", BackupStep::ImportKeys { page: "k".into() }),
+        ("BackupBeginCut", BackupStep::BeginCut(7)),
+        ("BackupEndCut", BackupStep::EndCut(7)),
+        ("BackupExportCut", BackupStep::ExportCut { holder: 7, within }),
     ];
     let request = |step| Box::new(BackupRequest { queue: name("q"), id: queue(), step });
     steps.map(|(label, step)| (label, Request::Backup(request(step))))

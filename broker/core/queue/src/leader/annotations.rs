@@ -48,8 +48,8 @@ impl Queue {
     pub fn annotations_in(&self, ranges: impl IntoIterator<Item = OffsetRange>) -> Annotations {
         let mut found = Annotations::default();
         for range in ranges {
-            for (offset, headers) in self.annotation_layers().flat_map(|layer| layer.within(range))
-            {
+            let layers = self.annotation_layers().chain(self.cuts.annotations());
+            for (offset, headers) in layers.flat_map(|layer| layer.within(range)) {
                 found.set(offset, headers.clone());
             }
         }

@@ -5,6 +5,7 @@ mod backups;
 mod boundaries;
 mod browsing;
 mod clock_offsets;
+mod cuts;
 mod dead;
 mod delivery_window;
 mod expiry;

@@ -9,12 +9,12 @@ use std::time::Instant;
 
 use bellwether_log::{BackupRecord, Cursor, Record};
 use bellwether_protocol::client::{
-    BACKUP_LEASE, BackupResponse, BackupStep, QueueOutline, RESTORE_HOLDER, RESTORE_LEASE,
-    ROUTING_HOLDERS, SavedCursor,
+    BACKUP_LEASE, BackupResponse, BackupStep, CUT_HOLDERS, QueueOutline, RESTORE_HOLDER,
+    RESTORE_LEASE, ROUTING_HOLDERS, SavedCursor,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange};
-use bellwether_protocol::names::CursorName;
+use bellwether_protocol::names::{CursorName, QueueName};
 use bellwether_queue::Queue;
 
 use super::browse::no_lease_error;
@@ -30,6 +30,27 @@ const PAUSES_MAX: usize = 16;
 /// When each pause ends, as of the appended records.
 #[derive(Default)]
 pub(super) struct PauseLeases(BTreeMap<u64, Instant>);
+
+/// What a pause is for. One backup may hold a pause of each kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PauseKind {
+    Transfers,
+    Cut,
+    /// Also stops a deduplicating exchange's routing.
+    Routing,
+}
+
+impl PauseKind {
+    fn of(holder: u64) -> PauseKind {
+        if ROUTING_HOLDERS.contains(&holder) {
+            PauseKind::Transfers
+        } else if CUT_HOLDERS.contains(&holder) {
+            PauseKind::Cut
+        } else {
+            PauseKind::Routing
+        }
+    }
+}
 
 impl PauseLeases {
     /// A new leader gives every holder a full lease.
@@ -52,7 +73,7 @@ impl ReplicatedLog {
         let appended = self.term.iter().flat_map(|term| term.pauses.0.keys());
         let mut holders = self.machine.pauses().iter().chain(appended);
         let may_route = self.definition.behavior.is_exchange_cache;
-        holders.any(|holder| !may_route || !ROUTING_HOLDERS.contains(holder))
+        holders.any(|holder| !may_route || PauseKind::of(*holder) == PauseKind::Routing)
     }
 
     pub fn is_restoring(&self) -> bool {
@@ -112,7 +133,15 @@ impl ReplicatedLog {
             BackupStep::ImportKeys { page } => {
                 self.import_keys(ctx, page).map(|()| BackupResponse::Done)
             }
-            BackupStep::Export { .. } | BackupStep::PrepareStream { .. } => {
+            BackupStep::BeginCut(holder) => {
+                self.begin_cut(ctx, holder).map(|()| BackupResponse::Outline(self.outline()))
+            }
+            BackupStep::EndCut(holder) => {
+                self.end_cut(ctx, holder).map(|()| BackupResponse::Outline(self.outline()))
+            }
+            BackupStep::Export { .. }
+            | BackupStep::ExportCut { .. }
+            | BackupStep::PrepareStream { .. } => {
                 let text = format!("this backup step does not apply to queue {}", self.name());
                 Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
             }
@@ -147,21 +176,19 @@ impl ReplicatedLog {
     /// Extends a pause, or fails if it has ended.
     pub fn renew_pause(&mut self, ctx: &ShardContext, holder: u64) -> Result<(), ErrorBody> {
         let Some(end) = self.leases().get_mut(&holder) else {
-            let text = format!(
-                "the pause of queue {} has ended, so its messages may have moved; run the command again",
-                self.name()
-            );
-            return Err(ErrorBody::not_done(ErrorCode::Stale, text));
+            return Err(pause_ended_error(self.name()));
         };
         *end = lease_end(holder, ctx.now);
         Ok(())
     }
 
-    fn begin_pause(&mut self, ctx: &mut ShardContext, holder: u64) -> Result<(), ErrorBody> {
+    pub(super) fn begin_pause(
+        &mut self,
+        ctx: &mut ShardContext,
+        holder: u64,
+    ) -> Result<(), ErrorBody> {
         let leases = self.leases();
-        // One backup may hold a pause of each kind.
-        let is_alike =
-            |other: &&u64| ROUTING_HOLDERS.contains(other) == ROUTING_HOLDERS.contains(&holder);
+        let is_alike = |other: &&u64| PauseKind::of(**other) == PauseKind::of(holder);
         let backups = leases.keys().filter(is_alike).count();
         if backups >= PAUSES_MAX && holder != RESTORE_HOLDER && !leases.contains_key(&holder) {
             let text = format!(
@@ -208,6 +235,13 @@ impl ReplicatedLog {
             page_bytes_max: 0,
         }
     }
+}
+
+pub(super) fn pause_ended_error(queue: &QueueName) -> ErrorBody {
+    let text = format!(
+        "the pause of queue {queue} has ended, so its messages may have moved; run the command again"
+    );
+    ErrorBody::not_done(ErrorCode::Stale, text)
 }
 
 fn lease_end(holder: u64, now: Instant) -> Instant {

@@ -12,6 +12,7 @@ use bellwether_protocol::saved::PAGE_BYTES;
 use bellwether_queue::{BrowsedRun, ClockOffsets, ExportedRun, Queue};
 use tokio::sync::oneshot;
 
+use super::cut::missing_cut_error;
 use super::{ReplicatedLog, Term};
 use crate::names::QueueKind;
 use crate::names::shell_quote::{quote_for_shell, vhost_flag};
@@ -29,6 +30,16 @@ pub struct BrowseRange {
     pub messages_max: u64,
     /// Approximate read limit. At least one batch is read.
     pub bytes_max: usize,
+}
+
+/// The messages that a page of a backup lists.
+#[derive(Clone, Copy, Debug)]
+pub enum ExportedMessages {
+    InTransfer,
+    /// All others that the queue has.
+    Stored,
+    /// Those, and the ones that have left since this holder's cut began.
+    OfCut(u64),
 }
 
 /// The messages found and the batches that hold them.
@@ -89,13 +100,22 @@ impl<'a> Browser<'a> {
     }
 
     /// Reads a page of a backup.
-    pub fn export(&self, in_transfer: bool, within: OffsetRange, reply: BrowseReply) {
+    pub fn export(&self, which: ExportedMessages, within: OffsetRange, reply: BrowseReply) {
         let nothing = BrowseRange { from: Offset(0), until: None, messages_max: 0, bytes_max: 0 };
         let mut browsing = self.select(nothing);
-        browsing.exported = match in_transfer {
-            true => self.machine.export_transfers(within),
-            false if self.is_stream() => self.machine.export_stream(within),
-            false => self.machine.export(within),
+        browsing.exported = match which {
+            ExportedMessages::InTransfer => self.machine.export_transfers(within),
+            // Nothing leaves a paused stream, so its cut has no messages of its own.
+            ExportedMessages::Stored | ExportedMessages::OfCut(_) if self.is_stream() => {
+                self.machine.export_stream(within)
+            }
+            ExportedMessages::Stored => self.machine.export(within),
+            ExportedMessages::OfCut(holder) => match self.machine.export_cut(holder, within) {
+                Ok(runs) => runs,
+                Err(why) => {
+                    return send_reply(reply, Err(missing_cut_error(&self.definition.name, why)));
+                }
+            },
         };
         self.read_for(browsing, PAGE_BYTES, reply);
     }

@@ -112,7 +112,10 @@ impl ReplicatedLog {
         if applied < extent.offsets.end {
             now.push(OffsetRange::new(applied, extent.offsets.end));
         }
-        Some(LiveMessages { queue: self.id, unsettled, unsettled_now: Some(now), is_long_lived })
+        let mut live =
+            LiveMessages { queue: self.id, unsettled, unsettled_now: Some(now), is_long_lived };
+        self.keep_pinned(extent, &mut live);
+        Some(live)
     }
 
     fn checkpoint_offset(&self, logs: &Logs) -> Offset {

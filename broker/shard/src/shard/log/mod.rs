@@ -15,6 +15,7 @@ mod clock;
 mod coalesce;
 mod confirm;
 mod corruption;
+mod cut;
 mod delete;
 mod effects;
 mod enqueue;

@@ -10,6 +10,7 @@ mod coalescing;
 mod compaction;
 mod corruption;
 mod credit;
+mod cuts;
 mod dead_letters;
 mod deduplication;
 mod deleting;

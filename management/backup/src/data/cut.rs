@@ -1,0 +1,154 @@
+//! A consistent cut of a virtual host's queues. It begins in every queue before it ends in any, and
+//! a queue saves every message that it had between those two moments.
+//!
+//! An application that publishes a message with a confirm and then acks its source therefore leaves
+//! it in a saved queue. If the ack precedes the cut's beginning in the source, then the publish
+//! precedes the cut's end in the target.
+
+use std::collections::HashMap;
+
+use bellwether_client::admin::Offset;
+use bellwether_client::backup::QueueBackup;
+use bellwether_client::{Client, ErrorCode, QueryError, QueueSummary};
+use bellwether_protocol::client::QueueOutline;
+use bellwether_protocol::ids::QueueId;
+use bellwether_shard::names::QueueKind;
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use tokio::task::JoinSet;
+
+use super::pauses::{CONCURRENCY, Pauses};
+use super::unreadable::{Unreadable, is_silence};
+use crate::Failure;
+
+/// One queue's part of the cut.
+pub struct QueueCut {
+    pub holder: u64,
+    /// The cursors at the beginning, and the offsets at the end.
+    pub outline: QueueOutline,
+    /// The log offset below which the keys of the beginning lie.
+    pub keys_end: Offset,
+    /// A stream's publishing ids at the beginning. Unlike a key, an id is overwritten.
+    pub publishing_ids: Vec<Bytes>,
+}
+
+/// The parts of the queues that are not saved yet, or why a queue has none.
+pub struct Cut<'a> {
+    client: &'a Client,
+    pauses: &'a Pauses,
+    queues: HashMap<QueueId, Result<QueueCut, QueryError>>,
+    releases: JoinSet<()>,
+}
+
+impl<'a> Cut<'a> {
+    pub fn new(client: &'a Client, pauses: &'a Pauses) -> Cut<'a> {
+        Cut { client, pauses, queues: HashMap::new(), releases: JoinSet::new() }
+    }
+
+    /// Begins the cut in `queues`.
+    pub async fn begin(
+        &mut self,
+        queues: &[&QueueSummary],
+        unreadable: &mut Unreadable,
+    ) -> Result<(), Failure> {
+        let (client, holder) = (self.client, self.pauses.holder());
+        self.pauses.track(queues.iter().map(|queue| QueueBackup::new(client, queue))).await;
+        let steps = stream::iter(queues)
+            .map(|queue| async move { (*queue, begin_in(client, queue, holder).await) });
+        let results = steps.buffer_unordered(CONCURRENCY).collect().await;
+        self.record(results, unreadable).await
+    }
+
+    /// Whether every queue's leader can keep a cut, which needs a finalized cluster.
+    pub fn is_supported(&self) -> bool {
+        !self.queues.values().any(|part| part.as_ref().is_err_and(is_unsupported))
+    }
+
+    /// Ends the cut in `queues`, in all of which it must have begun.
+    pub async fn end(
+        &mut self,
+        queues: &[QueueSummary],
+        unreadable: &mut Unreadable,
+    ) -> Result<(), Failure> {
+        let client = self.client;
+        let mut steps = Vec::new();
+        for queue in queues.iter().filter(|queue| !unreadable.contains(&queue.name)) {
+            let Some(part) = self.queues.remove(&queue.id) else { continue };
+            steps.push(async move { (queue, async { end_in(client, queue, part?).await }.await) });
+        }
+        let results = stream::iter(steps).buffer_unordered(CONCURRENCY).collect().await;
+        self.record(results, unreadable).await
+    }
+
+    /// Takes a queue's part for its turn.
+    pub fn take(&mut self, queue: &QueueSummary) -> Option<Result<QueueCut, QueryError>> {
+        self.queues.remove(&queue.id)
+    }
+
+    /// Lets a saved queue free what it has pinned, without delaying the next queue's turn.
+    pub fn release(&mut self, queue: &QueueSummary) {
+        let (mut queue, holder) = (QueueBackup::new(self.client, queue), self.pauses.holder());
+        while self.releases.try_join_next().is_some() {}
+        self.releases.spawn(async move {
+            // The end of the backup repeats this step, and reports a failure.
+            if let Err(error) = queue.resume(holder).await {
+                tracing::debug!(queue = %queue.name(), %error, "could not release a cut");
+            }
+        });
+    }
+
+    /// Keeps the results of a step. Fails unless the backup can go on after each.
+    async fn record(
+        &mut self,
+        results: Vec<(&QueueSummary, Result<QueueCut, QueryError>)>,
+        unreadable: &mut Unreadable,
+    ) -> Result<(), Failure> {
+        let mut silent = Vec::new();
+        for (queue, part) in results {
+            match &part {
+                Ok(_) | Err(QueryError::NoSuchQueue { .. } | QueryError::QueueStopped { .. }) => {}
+                Err(error) if is_unsupported(error) => {}
+                Err(error) if is_silence(error) => silent.push(queue.name.clone()),
+                Err(error) => {
+                    return Err(Failure::NotDone(format!("queue {}: {error}", queue.name)));
+                }
+            }
+            self.queues.insert(queue.id, part);
+        }
+        unreadable.add(self.client, silent).await
+    }
+}
+
+async fn begin_in(
+    client: &Client,
+    summary: &QueueSummary,
+    holder: u64,
+) -> Result<QueueCut, QueryError> {
+    let mut queue = QueueBackup::new(client, summary);
+    let outline = queue.begin_cut(holder).await?;
+    let mut part = QueueCut { holder, keys_end: outline.end, outline, publishing_ids: Vec::new() };
+    if QueueKind::of(summary.id).is_stream() {
+        // A stream's outline has stream offsets, and no log offsets.
+        part.keys_end = queue.keys_end().await?;
+        part.publishing_ids = queue.export_publishing_ids().await?;
+    }
+    Ok(part)
+}
+
+async fn end_in(
+    client: &Client,
+    queue: &QueueSummary,
+    part: QueueCut,
+) -> Result<QueueCut, QueryError> {
+    let at_end = QueueBackup::new(client, queue).end_cut(part.holder).await?;
+    let outline = QueueOutline { cursors: part.outline.cursors, ..at_end };
+    Ok(QueueCut { outline, ..part })
+}
+
+/// A broker that is not upgraded yet cannot decode the request.
+fn is_unsupported(error: &QueryError) -> bool {
+    matches!(
+        error,
+        QueryError::Refused { code: ErrorCode::UnsupportedVersion | ErrorCode::MalformedFrame, .. }
+    )
+}
