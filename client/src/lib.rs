@@ -100,6 +100,7 @@ pub mod dialer;
 mod dry_run;
 mod error;
 mod groups;
+mod kept;
 #[doc(hidden)]
 pub mod leftovers;
 mod link;

@@ -50,7 +50,7 @@ impl Received {
         let marks = &mut self.0.lock().marks;
         marks.add(headers, &Arc::downgrade(&held));
         if marks.is_due_for_pruning(SPARE_MARKS) {
-            marks.prune(is_held);
+            marks.prune(SPARE_MARKS, is_held);
         }
         Some(held)
     }

@@ -20,11 +20,11 @@ pub use bellwether_protocol::client::stats::{
     BlockedTransfer, BrokerCondition, BrokerConditions, BrokerFacts, BrokerStats, ChannelStats,
     Churn, ClientProtocol, ClientQuery, ClientSort, ConnectionStats, ConsumerStats,
     CoordinatorSession, DeduplicationStats, EarlierLengths, ExchangeStats, HISTORY_POINTS_MAX,
-    HISTORY_STEP_MS, HistoryPoint, IgnoredOption, LimitUse, LinkActivity, LinkEnd, LinkKind,
-    LinkState, LinkStats, Meter, NameFilter, OpenPort, Overview, Page, QueueActivity, QueueDetail,
-    QueueQuery, QueueSort, QueueState, QueueStats, RackConditions, RackLink, Rate, Rates,
-    ReplicaLag, SessionLinkStats, StreamPublisherStats, StreamSubscriptionStats, Totals, Traffic,
-    VirtualHostStats,
+    HISTORY_STEP_MS, HistoryPoint, IgnoredOption, KeptStats, LimitUse, LinkActivity, LinkEnd,
+    LinkKind, LinkState, LinkStats, Meter, NameFilter, OpenPort, Overview, Page, QueueActivity,
+    QueueDetail, QueueQuery, QueueSort, QueueState, QueueStats, RackConditions, RackLink, Rate,
+    Rates, ReplicaLag, SessionLinkStats, StreamPublisherStats, StreamSubscriptionStats, Totals,
+    Traffic, VirtualHostStats,
 };
 pub use bellwether_protocol::client::stats::{PortLoad, SHED_COUNT_MAX, ShedOutcome, ShedRequest};
 use bellwether_protocol::client::stats::{StatsRequest, StatsResponse};

@@ -235,6 +235,9 @@ pub struct QueueBehavior {
     pub forbids_requeue: bool,
     /// Dead letters that no queue matches are dropped instead of kept.
     pub drops_unroutable: bool,
+    /// Nobody has asked for `drops_unroutable`, so the queue keeps some of them within bounds: failed
+    /// jobs, and the mandatory messages of a delayed exchange.
+    pub keeps_failures: bool,
     /// AMQP publishes that the length limit refuses are dead-lettered.
     pub dead_letters_refused: bool,
     /// How long an AMQP client may hold a delivery.

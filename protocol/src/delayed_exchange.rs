@@ -33,6 +33,12 @@ pub fn exchange_of_delay_queue(queue: &str) -> Option<ExchangeName> {
     ExchangeName::new(queue.strip_prefix(DELAY_QUEUE_PREFIX)?).ok()
 }
 
+/// Whether these encoded headers may have [`DELAY_HEADER`]. It is much quicker than reading them.
+#[must_use]
+pub fn may_have_delay(headers: &[u8]) -> bool {
+    memchr::memmem::find(headers, DELAY_HEADER.as_bytes()).is_some()
+}
+
 /// The delay that a value of [`DELAY_HEADER`] asks for, at most [`DELAY_MS_MAX`]. `None` unless it
 /// is a positive number, or a positive integer as text.
 #[must_use]

@@ -112,17 +112,7 @@ pub fn find_header(encoded: &Bytes, name: &str) -> Option<HeaderValue> {
 /// keep their bytes and their order. The caller checks the size.
 pub(crate) fn with_text_header(encoded: &Bytes, name: &str, text: &str) -> Option<Bytes> {
     const LENGTHS_BYTES: usize = 16;
-    let mut reader = Reader::new(encoded.clone());
-    let Head::Map(count) = reader.head().ok()? else { return None };
-    let mut kept = Vec::new();
-    for _ in 0..count {
-        let start = reader.at();
-        let is_replaced = reader.str().ok()? == name;
-        walk(&mut reader, Rules::UNKNOWN_FIELD).ok()?;
-        if !is_replaced {
-            kept.push(&encoded[start..reader.at()]);
-        }
-    }
+    let kept = entries_except(encoded, name)?;
     let mut out = BytesMut::with_capacity(encoded.len() + name.len() + text.len() + LENGTHS_BYTES);
     put_map(&mut out, kept.len() as u32 + 1);
     for entry in kept {
@@ -131,6 +121,33 @@ pub(crate) fn with_text_header(encoded: &Bytes, name: &str, text: &str) -> Optio
     put_str(&mut out, name);
     put_str(&mut out, text);
     Some(out.freeze())
+}
+
+/// Validated headers without those of this name. The rest keep their bytes and their order.
+pub(crate) fn without_header(encoded: &Bytes, name: &str) -> Option<Bytes> {
+    let kept = entries_except(encoded, name)?;
+    let mut out = BytesMut::with_capacity(encoded.len());
+    put_map(&mut out, kept.len() as u32);
+    for entry in kept {
+        out.put_slice(entry);
+    }
+    Some(out.freeze())
+}
+
+/// The encoded entries that have another name.
+fn entries_except<'a>(encoded: &'a Bytes, name: &str) -> Option<Vec<&'a [u8]>> {
+    let mut reader = Reader::new(encoded.clone());
+    let Head::Map(count) = reader.head().ok()? else { return None };
+    let mut kept = Vec::new();
+    for _ in 0..count {
+        let start = reader.at();
+        let has_name = reader.str().ok()? == name;
+        walk(&mut reader, Rules::UNKNOWN_FIELD).ok()?;
+        if !has_name {
+            kept.push(&encoded[start..reader.at()]);
+        }
+    }
+    Some(kept)
 }
 
 /// Whether `is_wanted` accepts the name of any of these encoded headers.

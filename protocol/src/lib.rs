@@ -16,6 +16,7 @@ pub mod hash_exchange;
 pub mod headers;
 pub mod hidden_headers;
 pub mod ids;
+pub mod kept;
 pub mod message;
 pub mod names;
 mod owned_producer;

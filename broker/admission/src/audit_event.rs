@@ -119,6 +119,9 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         Request::Backlog(BacklogRequest::RemoveMessages {
             queue, ranges, dry_run: false, ..
         }) => event("remove messages of", format!("{queue}: {}", chosen_offsets(ranges))),
+        Request::Backlog(BacklogRequest::RedriveKept { queue, .. }) => {
+            event("redrive kept messages of", queue.to_string())
+        }
         Request::Backlog(BacklogRequest::ChangeScheduled { queue, cancel, .. }) => match cancel {
             true => event("cancel scheduled messages of", queue.to_string()),
             false => event("release scheduled messages of", queue.to_string()),

@@ -223,6 +223,7 @@ fn effect(request: &Request) -> Effect<'_> {
             BacklogRequest::ListScheduled { .. }
             | BacklogRequest::ChangeScheduled { .. }
             | BacklogRequest::RemoveMessages { .. }
+            | BacklogRequest::RedriveKept { .. }
             | BacklogRequest::StoreOffsets { .. }
             | BacklogRequest::SetCursor { .. } => Effect::UseQueue("browse", request.queue()),
         },

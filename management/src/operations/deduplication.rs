@@ -17,7 +17,7 @@ pub const MESSAGE_ID_CONDITION: &str = "A worker must retry a job with the heade
     received, or on the connection that received it. A job that is rebuilt unchanged without them, on \
     another connection, is confirmed and dropped as a resend.";
 
-const HOW_TO_RETRY: &str = "To retry a job, requeue it, or publish it with the headers that the \
+pub(super) const HOW_TO_RETRY: &str = "To retry a job, requeue it, or publish it with the headers that the \
     worker received, which include x-deduplication-marks.";
 
 #[must_use]

@@ -8,7 +8,7 @@ use bellwether_client::stats::QueueStats;
 use super::diagnosis::{Explanation, Verdict};
 use super::facts::Facts;
 use super::text::{counted, quote_for_shell};
-use super::{deduplication, limits, starvation};
+use super::{deduplication, kept, limits, starvation};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -25,6 +25,7 @@ pub async fn add_to(explanation: &mut Explanation, client: &Client, facts: &Fact
     add_missing_consumer(explanation, &detail.stats);
     starvation::add_to(explanation, &detail.stats);
     deduplication::add_to(explanation, &detail.stats);
+    kept::add_to(explanation, &detail.stats);
 }
 
 /// A stream keeps its messages anyway, and the broker consumes from its own queues.

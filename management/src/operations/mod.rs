@@ -14,6 +14,7 @@ pub mod groups;
 pub mod health;
 pub mod health_report;
 pub mod index_overruns;
+pub mod kept;
 pub mod leader_findings;
 pub mod leftovers;
 mod limits;

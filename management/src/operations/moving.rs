@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use bellwether_client::admin::{MoveError, MoveFailure, Mover};
 use bellwether_client::{
-    Client, Described, HeaderValue, Headers, Outcome, Overflow, QueryError, QueueName,
+    Client, Described, HeaderValue, Headers, Outcome, Overflow, PurgeError, QueryError, QueueName,
 };
 use tokio::time::Instant;
+
+use super::kept;
 
 /// Why a message can be dead-lettered.
 pub const REASONS: [&str; 4] = ["rejected", "expired", "delivery_limit", "maxlen"];
@@ -48,7 +50,7 @@ impl Death {
 
 /// How the caller of a [`Transfer`] waits, paces it and words its errors.
 pub trait Supervisor {
-    type Error: From<QueryError> + From<MoveFailure>;
+    type Error: From<QueryError> + From<MoveFailure> + From<PurgeError>;
 
     /// Awaits a question about `queue`. The caller may give up, because it changes nothing.
     fn ask<T>(
@@ -115,6 +117,39 @@ impl<'a, S: Supervisor> Transfer<'a, S> {
             }
             for (queue, offsets) in by_queue {
                 self.move_within_limit(&offsets, &queue).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the kept messages of `queue` to it, oldest first. It takes only as many as there are
+    /// at the start, because a consumer may reject them again at once.
+    pub async fn redrive_kept(&mut self, queue: &QueueName) -> Result<(), S::Error> {
+        let client = self.client;
+        // Most queues have none, and need no statistics for a redrive.
+        if self.supervisor.ask(queue, client.describe(queue)).await?.counts.dead_letters_waiting
+            == 0
+        {
+            return Ok(());
+        }
+        let mut rest = self.supervisor.ask(queue, kept::count(client, queue)).await?;
+        while rest > 0 && self.left > 0 {
+            let described = self.supervisor.ask(queue, client.describe(queue)).await?;
+            let room = free_capacity(&described);
+            if room == 0 {
+                return Err(S::full(&described));
+            }
+            let max = rest.min(self.left).min(room).min(self.supervisor.batch_size() as u64);
+            let moved = self.supervisor.commit(client.redrive_kept(queue, max)).await??;
+            if moved == 0 {
+                break;
+            }
+            *self.tally.moved.entry(queue.clone()).or_default() += moved;
+            self.left = self.left.saturating_sub(moved);
+            rest = rest.saturating_sub(moved);
+            self.supervisor.after_batch(moved).await?;
+            if room < u64::MAX {
+                self.wait_for_enqueued(queue, described.counts.enqueued + moved).await?;
             }
         }
         Ok(())

@@ -73,6 +73,7 @@
  * @property {boolean} [paused]
  * @property {number | "unlimited"} [delivery_limit]
  * @property {Deduplication} [deduplication]
+ * @property {Kept} [kept]
  * @property {boolean} tainted An unclean leader election may have lost messages.
  * @property {Figure} [messages_dlx] Dead letters and moved messages that have not arrived yet.
  * @property {boolean} auto_delete
@@ -89,6 +90,14 @@
  * @property {Consumer[]} [consumer_details]
  *
  * @typedef {Named & Lengths & QueueFields} Queue
+ *
+ * @typedef {object} Kept
+ * @property {number} messages
+ * @property {number} bytes
+ * @property {number} rejected
+ * @property {number} delivery_limit
+ * @property {number} delayed
+ * @property {number} retries
  *
  * @typedef {object} Deduplication
  * @property {number} keys

@@ -1,6 +1,7 @@
 //! Requests about what a queue keeps beside its ready messages: scheduled messages, message groups
 //! and a stream's cursors. Only the queue's leader answers them. They use the request and response
-//! kinds 60 to 64. The removal of chosen messages has the kind 213.
+//! kinds 60 to 64. The removal of chosen messages has the kind 213, and the redrive of kept ones
+//! the kind 239.
 
 use bytes::BytesMut;
 
@@ -18,6 +19,7 @@ const STREAM: u8 = 63;
 const SET_CURSOR: u8 = 64;
 pub(super) const STORE_OFFSETS: u8 = 225;
 pub(super) const REMOVE_MESSAGES: u8 = 213;
+pub(super) const REDRIVE_KEPT: u8 = 239;
 
 /// Maximum entries in each list of a response.
 pub const BACKLOG_ENTRIES_MAX: u32 = 1_000;
@@ -61,6 +63,14 @@ pub enum BacklogRequest {
         ranges: Vec<OffsetRange>,
         /// Only count the messages that would be removed.
         dry_run: bool,
+    },
+    /// Returns a batch of the oldest kept messages to their queue. Answered with `Changed`, which
+    /// counts 0 only if the queue keeps none or `max` is 0.
+    RedriveKept {
+        /// The queue's name.
+        queue: QueueName,
+        /// The most messages to return. The leader may take fewer.
+        max: u64,
     },
     /// Describes the groups of a grouped queue.
     DescribeGroups {
@@ -114,6 +124,7 @@ impl BacklogRequest {
             BacklogRequest::ListScheduled { queue, .. }
             | BacklogRequest::ChangeScheduled { queue, .. }
             | BacklogRequest::RemoveMessages { queue, .. }
+            | BacklogRequest::RedriveKept { queue, .. }
             | BacklogRequest::DescribeGroups { queue, .. }
             | BacklogRequest::StoreOffsets { queue, .. }
             | BacklogRequest::DescribeStream { queue }
@@ -129,6 +140,7 @@ impl BacklogRequest {
             self,
             BacklogRequest::ChangeScheduled { .. }
                 | BacklogRequest::RemoveMessages { dry_run: false, .. }
+                | BacklogRequest::RedriveKept { .. }
                 | BacklogRequest::StoreOffsets { .. }
                 | BacklogRequest::SetCursor { .. }
         )
@@ -142,7 +154,7 @@ pub enum BacklogResponse {
     Scheduled(ScheduledPage),
     /// The change is committed.
     Changed {
-        /// The number of messages that were released, cancelled or removed.
+        /// The number of messages that were released, cancelled, removed or redriven.
         messages: u64,
     },
     /// A queue's groups.
@@ -259,6 +271,7 @@ pub(super) fn put_backlog_request(out: &mut BytesMut, request: &BacklogRequest) 
         BacklogRequest::RemoveMessages { queue, basis, ranges, dry_run } => {
             put_variant(out, REMOVE_MESSAGES, &[queue, basis, ranges, dry_run]);
         }
+        BacklogRequest::RedriveKept { queue, max } => put_variant(out, REDRIVE_KEPT, &[queue, max]),
         BacklogRequest::DescribeGroups { queue, limit } => {
             put_variant(out, GROUPS, &[queue, limit]);
         }
@@ -300,6 +313,10 @@ pub(super) fn take_backlog_request(
             let dry_run = items.next("RemoveMessages.dry_run")?;
             BacklogRequest::RemoveMessages { queue, basis, ranges, dry_run }
         }
+        REDRIVE_KEPT => BacklogRequest::RedriveKept {
+            queue: items.next("RedriveKept.queue")?,
+            max: items.next("RedriveKept.max")?,
+        },
         GROUPS => BacklogRequest::DescribeGroups {
             queue: items.next("DescribeGroups.queue")?,
             limit: items.next("DescribeGroups.limit")?,

@@ -4,7 +4,9 @@ use bytes::BytesMut;
 
 use super::account_requests::{put_account_request, take_account_request};
 use super::amqp::{put_amqp_request, take_amqp_request};
-use super::backlog::{REMOVE_MESSAGES, STORE_OFFSETS, put_backlog_request, take_backlog_request};
+use super::backlog::{
+    REDRIVE_KEPT, REMOVE_MESSAGES, STORE_OFFSETS, put_backlog_request, take_backlog_request,
+};
 use super::backup::BACKUP;
 use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
@@ -313,6 +315,7 @@ impl Wire for Request {
                 after: items.next("ScanExchanges.after")?,
             },
             REMOVE_MESSAGES => Request::Backlog(take_backlog_request(&mut items, REMOVE_MESSAGES)?),
+            REDRIVE_KEPT => Request::Backlog(take_backlog_request(&mut items, REDRIVE_KEPT)?),
             SESSIONS => Request::Sessions(items.next("Sessions.operation")?),
             BACKUP => Request::Backup(Box::new(items.fields()?)),
             PARTITIONS => Request::Partitions(items.next("Partitions.step")?),

@@ -138,7 +138,7 @@ impl Wire for Response {
             Response::IndexOverruns(queues) => put_variant(out, kind::INDEX_OVERRUNS, &[queues]),
             Response::BlockedTransfers(list) => put_variant(out, kind::BLOCKED_TRANSFERS, &[list]),
             Response::BrokerConditions(conditions) => {
-                put_struct_variant(out, kind::BROKER_CONDITIONS, conditions);
+                put_struct_variant(out, kind::BROKER_CONDITIONS, &**conditions);
             }
             Response::Balance(report) => put_variant(out, BALANCE, &[report]),
             Response::Placement(placement) => put_variant(out, PLACE_QUEUE, &[placement]),

@@ -6,7 +6,9 @@
 //! so this is a stored format. All numbers are hexadecimal:
 //!
 //! ```text
-//! | hash of the queue's id: 8 digits | hash of the key: 16 digits | optional: @ or ?, log offset |
+//! | hash of the queue's id: 8 digits | hash of the key: 16 digits | optional: a form |
+//!
+//! form: @ or ?, log offset | + or !, log offset, a dot, count of rebuilt retries
 //! ```
 
 use std::fmt::{self, Write as _};
@@ -42,11 +44,34 @@ const ADDED_BYTES_MAX: usize = 1024;
 pub(super) struct Mark {
     pub queue: u32,
     pub key: u64,
-    /// Where the message was. A connection recalls only the marks that have an offset.
-    pub offset: Option<Offset>,
+    pub form: Form,
+}
+
+/// Who has written a mark, and what its receiver does with it. An offset is the message's in the
+/// mark's queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// It counts only where an application copies it.
+    Plain,
+    /// The receiving connection adds it to every publish with this key.
+    Recallable(Offset),
     /// The publisher's connection has added it for a message that it no longer holds. It then
     /// counts only against that message, and not against a later one with the same key.
-    pub is_recalled: bool,
+    Recalled(Offset),
+    /// While the receiving connection holds the message, it marks a publish with this key as
+    /// `Rebuilt`.
+    Tracked(Original),
+    /// The publisher's connection has added it for a message that it holds.
+    Rebuilt(Original),
+}
+
+/// A delivered message that a worker may rebuild.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Original {
+    /// Its log offset.
+    pub offset: Offset,
+    /// How many rebuilt retries in a row have led to it.
+    pub retries: u8,
 }
 
 /// What a message's marks tell a queue that already has its key.
@@ -58,6 +83,8 @@ pub enum Marked {
     Elsewhere,
     /// It has left this queue, or is too large to show that.
     Here,
+    /// It lacked this queue's mark, but its publisher held this message with the same key.
+    Rebuilt(Original),
 }
 
 /// Writes and recognizes the marks of one queue.
@@ -66,6 +93,7 @@ pub struct Marker {
     queue: u32,
     by: DeduplicateBy,
     allows_recall: bool,
+    tracks_holders: bool,
 }
 
 impl Marker {
@@ -73,7 +101,7 @@ impl Marker {
     #[must_use]
     pub fn new(queue: QueueId, settings: &Deduplication) -> Marker {
         let queue = hash("", queue.0.as_bytes()) as u32;
-        Marker { queue, by: settings.by.clone(), allows_recall: true }
+        Marker { queue, by: settings.by.clone(), allows_recall: true, tracks_holders: false }
     }
 
     /// Sets whether the receiver of a mark for a header key remembers it, and adds it to its own
@@ -83,18 +111,25 @@ impl Marker {
         Marker { allows_recall, ..self }
     }
 
+    /// Sets whether, without recall, the holder of a message with a header key points out its own
+    /// publishes with that key. See [`Marked::Rebuilt`].
+    #[must_use]
+    pub fn with_tracking(self, tracks_holders: bool) -> Marker {
+        Marker { tracks_holders, ..self }
+    }
+
     /// Marks those of `messages` that have a key. The first one is at the log offset `first`.
     pub fn mark(&self, first: Offset, messages: &mut MessageBlock) {
         let is_by_header = self.by != DeduplicateBy::MessageId;
         *messages = messages.with_headers(|index, headers| {
             let headers = headers.filter(|headers| has_room(headers))?;
-            let offset = (is_by_header && self.allows_recall).then(|| first.plus(index.into()));
             let key = self.key_of(headers)?;
             let mut marks = marks_in(headers);
+            let form = self.form_of(first.plus(index.into()), key, &marks);
             // Frameworks pass a job's headers on to the jobs that it creates. A mark for another
             // key would exempt that key in all of them.
             marks.retain(|old| old.queue != self.queue || (old.key != key && !is_by_header));
-            marks.push(Mark { queue: self.queue, key, offset, is_recalled: false });
+            marks.push(Mark { queue: self.queue, key, form });
             with_only(headers, &marks)
         });
     }
@@ -105,17 +140,44 @@ impl Marker {
         let key = self.key_of(headers);
         let mut marks = marks_in(headers);
         marks.retain(|mark| Some(mark.key) == key);
-        let counts = |mark: &Mark| !mark.is_recalled || mark.offset >= Some(original);
+        let counts = |mark: &Mark| match mark.form {
+            Form::Plain | Form::Recallable(_) | Form::Tracked(_) => true,
+            Form::Recalled(offset) => offset >= original,
+            Form::Rebuilt(_) => false,
+        };
         let is_here =
             |mark: &Mark| mark.queue == ANY_QUEUE || (mark.queue == self.queue && counts(mark));
+        let is_elsewhere = |mark: &Mark| mark.queue != self.queue && mark.rebuilt_from().is_none();
         let may_lack_marks = !has_room(headers) || may_hide(headers, MARKS_HEADER);
         if may_lack_marks || marks.iter().any(is_here) {
             Marked::Here
-        } else if marks.iter().any(|mark| mark.queue != self.queue) {
+        } else if let Some(held) = key.and_then(|key| self.rebuilt_from(key, &marks)) {
+            Marked::Rebuilt(held)
+        } else if marks.iter().any(is_elsewhere) {
             Marked::Elsewhere
         } else {
             Marked::No
         }
+    }
+
+    /// The form of the mark for the stored message at `offset`, which has this key and `marks`.
+    fn form_of(&self, offset: Offset, key: u64, marks: &[Mark]) -> Form {
+        if self.by == DeduplicateBy::MessageId {
+            Form::Plain
+        } else if self.allows_recall {
+            Form::Recallable(offset)
+        } else if self.tracks_holders {
+            let earlier = self.rebuilt_from(key, marks);
+            let retries = earlier.map_or(0, |earlier| earlier.retries.saturating_add(1));
+            Form::Tracked(Original { offset, retries })
+        } else {
+            Form::Plain
+        }
+    }
+
+    fn rebuilt_from(&self, key: u64, marks: &[Mark]) -> Option<Original> {
+        let is_own = |mark: &&Mark| mark.queue == self.queue && mark.key == key;
+        marks.iter().filter(is_own).find_map(Mark::rebuilt_from)
     }
 
     /// By message id, a retry may have another user, address or content, so only the id counts.
@@ -137,7 +199,13 @@ pub fn widen_marks(headers: &Bytes) -> Option<Bytes> {
     if !may_have_marks(headers) {
         return None;
     }
-    let widen = |mark: Mark| Mark { queue: ANY_QUEUE, is_recalled: false, ..mark };
+    let widen = |mark: Mark| {
+        let form = match mark.form {
+            Form::Recallable(offset) | Form::Recalled(offset) => Form::Recallable(offset),
+            Form::Plain | Form::Tracked(_) | Form::Rebuilt(_) => Form::Plain,
+        };
+        Mark { queue: ANY_QUEUE, form, ..mark }
+    };
     let marks = Vec::from_iter(marks_in(headers).into_iter().map(widen));
     if marks.is_empty() { None } else { with_only(headers, &marks) }
 }
@@ -211,29 +279,52 @@ impl Mark {
         self.queue == other.queue && self.key == other.key
     }
 
+    fn rebuilt_from(&self) -> Option<Original> {
+        if let Form::Rebuilt(original) = self.form { Some(original) } else { None }
+    }
+
     fn parse(text: &str) -> Option<Mark> {
         let (queue, rest) = text.split_at_checked(QUEUE_DIGITS)?;
-        let (key, rest) = rest.split_at_checked(KEY_DIGITS)?;
-        let offset = match rest {
-            "" => None,
-            _ => Some(Offset(u64::from_str_radix(rest.strip_prefix(['@', '?'])?, 16).ok()?)),
-        };
+        let (key, form) = rest.split_at_checked(KEY_DIGITS)?;
         Some(Mark {
             queue: u32::from_str_radix(queue, 16).ok()?,
             key: u64::from_str_radix(key, 16).ok()?,
-            offset,
-            is_recalled: rest.starts_with('?'),
+            form: Form::parse(form)?,
         })
+    }
+}
+
+impl Form {
+    fn parse(text: &str) -> Option<Form> {
+        if text.is_empty() {
+            return Some(Form::Plain);
+        }
+        let parse_offset = |text| u64::from_str_radix(text, 16).ok().map(Offset);
+        let (sign, rest) = text.split_at_checked(1)?;
+        let parse_original = || {
+            let (offset, retries) = rest.split_once('.')?;
+            let retries = u8::from_str_radix(retries, 16).ok()?;
+            Some(Original { offset: parse_offset(offset)?, retries })
+        };
+        match sign {
+            "@" => parse_offset(rest).map(Form::Recallable),
+            "?" => parse_offset(rest).map(Form::Recalled),
+            "+" => parse_original().map(Form::Tracked),
+            "!" => parse_original().map(Form::Rebuilt),
+            _ => None,
+        }
     }
 }
 
 impl fmt::Display for Mark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:08x}{:016x}", self.queue, self.key)?;
-        match self.offset {
-            Some(Offset(offset)) if self.is_recalled => write!(f, "?{offset:x}"),
-            Some(Offset(offset)) => write!(f, "@{offset:x}"),
-            None => Ok(()),
+        match self.form {
+            Form::Plain => Ok(()),
+            Form::Recallable(offset) => write!(f, "@{:x}", offset.0),
+            Form::Recalled(offset) => write!(f, "?{:x}", offset.0),
+            Form::Tracked(Original { offset, retries }) => write!(f, "+{:x}.{retries:x}", offset.0),
+            Form::Rebuilt(Original { offset, retries }) => write!(f, "!{:x}.{retries:x}", offset.0),
         }
     }
 }
@@ -263,6 +354,20 @@ pub(super) mod tests {
         let twice = read_from(&marker(1), 255, read_from(&marker(1), 3, keyed(17)));
         let (_, text) = split_marks(&twice).unwrap();
         assert_eq!(String::from_utf8_lossy(text), "a660483a30353cd1a19bf6dc@ff");
+    }
+
+    #[test]
+    fn tracked_mark_keeps_its_stored_form_and_counts_the_rebuilt_retries_in_a_row() {
+        let tracking = marker(1).with_recall(false).with_tracking(true);
+        let delivered_with = |form: &str| {
+            let mark = format!("a660483a30353cd1a19bf6dc{form}");
+            let stored = with_text_header(&keyed(17), MARKS_HEADER, &mark).unwrap();
+            let delivered = read_from(&tracking, 255, stored);
+            assert_eq!(tracking.judge(&delivered, Offset(999)), Marked::Here);
+            String::from_utf8_lossy(split_marks(&delivered).unwrap().1).into_owned()
+        };
+        assert_eq!(delivered_with("!3.f"), "a660483a30353cd1a19bf6dc+ff.10");
+        assert_eq!(delivered_with("+3.f"), "a660483a30353cd1a19bf6dc+ff.0");
     }
 
     #[test]

@@ -13,7 +13,9 @@ mod received_marks;
 mod sender;
 
 pub use key::own_ttl_ms;
-pub use marks::{MARKS_HEADER, Marked, Marker, split_marks, widen_all_marks, widen_marks};
+pub use marks::{
+    MARKS_HEADER, Marked, Marker, Original, split_marks, widen_all_marks, widen_marks,
+};
 pub use received::ReceivedIds;
 pub use received_marks::{ReceivedMarks, may_have_marks};
 pub use sender::{Role, Sender};

@@ -28,6 +28,8 @@ pub struct Sender {
     pub delays_acks: bool,
     /// A publisher without confirms cannot wait any longer: it has left, or its broker is stopping.
     pub cannot_wait: bool,
+    /// The messages are mandatory, so a delay queue keeps those that have no route when they are due.
+    pub is_mandatory: bool,
 }
 
 /// The kinds of publishers.
@@ -68,6 +70,16 @@ impl Sender {
         }
     }
 
+    /// `sender` with [`Sender::is_mandatory`].
+    #[must_use]
+    pub fn mandatory(sender: Option<Arc<Sender>>) -> Arc<Sender> {
+        let anonymous = || Sender { role: Role::Delayed, ..Sender::default() };
+        Arc::new(Sender {
+            is_mandatory: true,
+            ..sender.map_or_else(anonymous, Arc::unwrap_or_clone)
+        })
+    }
+
     /// Whether the connection may have received the messages' ids, so that they are no resends.
     #[must_use]
     pub fn is_retrying(&self) -> bool {
@@ -82,5 +94,5 @@ impl Sender {
     }
 }
 
-wire_struct!(Sender { role, user, held, settled; is_link_from_elsewhere, wants_duplicates, may_overshoot, delays_acks, cannot_wait });
+wire_struct!(Sender { role, user, held, settled; is_link_from_elsewhere, wants_duplicates, may_overshoot, delays_acks, cannot_wait, is_mandatory });
 wire_enum!(Role "sender role" { Client = 0, NativeClient = 1, Delayed = 2, Restore = 3 });

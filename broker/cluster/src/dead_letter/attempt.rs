@@ -67,6 +67,7 @@ impl Attempt {
                 resent: false,
                 age_ms: None,
                 is_retry: None,
+                is_mandatory: false,
                 may_be_rerouted: false,
                 exchange: batch.exchange.clone(),
                 routing_key: batch.routing_key.clone(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bellwether_log::{RemovalReason, Transfer};
 use bellwether_protocol::deduplication::{Marker, Role, Sender};
 use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
+use bellwether_protocol::kept::without_notes;
 use bellwether_protocol::message::{
     MESSAGE_BYTES_MAX, Message, MessageBlock, MessageBlockBuilder, Properties, size_limit_needed,
 };
@@ -60,9 +61,13 @@ fn build_part(
     if let Some(marker) = marker {
         extracted = extracted.into_iter().flat_map(|dead| marked(marker, dead)).collect();
     }
-    for dead in extracted {
+    for mut dead in extracted {
+        if source.is_delay_queue || transfer.is_move() {
+            dead.messages = without_notes(&dead.messages);
+        }
         let letter = &transfer.runs[dead.letter_index];
-        let addressed = match dead.reason {
+        // A kept retry was stored as refused, so only its transfer says that it is being moved.
+        let addressed = match letter.why {
             RemovalReason::Moved => {
                 let queue = transfer.route_of(letter).first().and_then(|queue| target_of(*queue));
                 restore_addresses(&dead, queue.as_ref())

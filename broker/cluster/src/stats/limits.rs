@@ -13,6 +13,7 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_shard::shard::statistics::StatisticsQuery;
+use bellwether_shard::telemetry::metrics::limits::HostBytes;
 use futures::future::join_all;
 use tokio::time::sleep;
 
@@ -34,7 +35,7 @@ const CAPS_MAX: usize = 100;
 
 /// What each live broker last reported. It stands in while that broker does not answer, because its
 /// queues still store their messages.
-pub(super) type ReportedBytes = HashMap<BrokerId, HashMap<VirtualHost, u64>>;
+pub(super) type ReportedBytes = HashMap<BrokerId, HashMap<VirtualHost, HostBytes>>;
 
 type HostLimit = (VirtualHost, &'static str, u64);
 
@@ -44,7 +45,7 @@ impl Statistics {
         let samples = &self.sources.metrics.limits;
         let enforcing = async {
             loop {
-                samples.set_full_hosts(self.full_hosts().await);
+                self.enforce_bytes().await;
                 sleep(BYTES_INTERVAL).await;
             }
         };
@@ -69,13 +70,13 @@ impl Statistics {
         self.limit_use(sees_host, |user| rights.sees_connections_of(Some(user))).await
     }
 
-    /// This broker's part of the bytes of each of `hosts`.
+    /// This broker's part of the used bytes of each of `hosts`, followed by that of their kept bytes.
     pub(super) async fn own_bytes(&self, hosts: &[VirtualHost]) -> Result<Vec<u64>, ErrorBody> {
         let shards = self.ask_shards(StatisticsQuery::StoredBytes).await;
         let shards: Option<Vec<_>> = shards.into_iter().collect();
         let shards = shards.ok_or_else(|| silent("a shard"))?;
-        let sum = |host| shards.iter().filter_map(|shard| shard.get(host)).sum();
-        Ok(hosts.iter().map(sum).collect())
+        let sums = Vec::from_iter(hosts.iter().map(|host| bytes_of(host, shards.iter())));
+        Ok(sums.iter().map(|sum| sum.used).chain(sums.iter().map(|sum| sum.kept)).collect())
     }
 
     /// The caps at which the queues that this broker leads refuse publishes.
@@ -103,15 +104,21 @@ impl Statistics {
         rows
     }
 
-    async fn full_hosts(&self) -> HashMap<VirtualHost, (u64, u64)> {
+    /// Tells the shards which virtual hosts are full, and which have no room for their kept messages.
+    async fn enforce_bytes(&self) {
         let mut limits = self.sources.catalog.virtual_host_limits();
         limits.retain(|(_, name, _)| *name == limit::BYTES);
         self.measure_bytes(&limits).await;
-        let with_use = |(host, _, max): HostLimit| {
-            let used = self.stored_bytes(&host);
-            (used >= max).then_some((host, (used, max)))
+        let with_bytes = |(host, _, max): HostLimit| {
+            let bytes = self.stored_bytes(&host);
+            (host, bytes, max)
         };
-        limits.into_iter().filter_map(with_use).collect()
+        let hosts = Vec::from_iter(limits.into_iter().map(with_bytes));
+        let full = hosts.iter().filter(|(_, bytes, max)| bytes.used >= *max);
+        let full = full.map(|(host, bytes, max)| (host.clone(), (bytes.used, *max)));
+        let samples = &self.sources.metrics.limits;
+        samples.set_full_hosts(full.collect());
+        samples.set_kept_surpluses(hosts.into_iter());
     }
 
     /// Updates the reported bytes of the virtual hosts whose `max-bytes` is among `limits`.
@@ -131,7 +138,10 @@ impl Statistics {
             let known = reported.entry(*broker).or_default();
             match answer {
                 Some(StatsResponse::StoredBytes(bytes)) => {
-                    known.extend(hosts.iter().cloned().zip(bytes))
+                    for (at, (host, used)) in hosts.iter().zip(&bytes).enumerate() {
+                        let kept = bytes.get(hosts.len() + at).copied().unwrap_or(0);
+                        known.insert(host.clone(), HostBytes { used: *used, kept });
+                    }
                 }
                 // Its followers take its queues over, and would count them a second time.
                 _ if !catalog.is_any_queue_led_by(*broker) => known.clear(),
@@ -143,8 +153,8 @@ impl Statistics {
         }
     }
 
-    fn stored_bytes(&self, host: &VirtualHost) -> u64 {
-        self.reported_bytes.lock().values().filter_map(|known| known.get(host)).sum()
+    fn stored_bytes(&self, host: &VirtualHost) -> HostBytes {
+        bytes_of(host, self.reported_bytes.lock().values())
     }
 
     async fn limit_use(
@@ -174,7 +184,7 @@ impl Statistics {
 
         for (host, name, max) in of_hosts {
             let used = match name {
-                limit::BYTES => self.stored_bytes(&host),
+                limit::BYTES => self.stored_bytes(&host).used,
                 limit::QUEUES => catalog.queue_count(&host),
                 _ => by_host[&host].connections,
             };
@@ -199,4 +209,16 @@ impl Statistics {
         }
         all
     }
+}
+
+/// The sum of what `parts` have for `host`.
+fn bytes_of<'a>(
+    host: &VirtualHost,
+    parts: impl Iterator<Item = &'a HashMap<VirtualHost, HostBytes>>,
+) -> HostBytes {
+    let mut sum = HostBytes::default();
+    for bytes in parts.filter_map(|part| part.get(host)) {
+        sum += *bytes;
+    }
+    sum
 }

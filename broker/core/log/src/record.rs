@@ -172,7 +172,7 @@ pub enum RemovalReason {
     /// settle record.
     Rejected = 4,
     /// A consumer moved them to another queue. Used only in a [`Transfer`], for messages that were
-    /// unsettled until then.
+    /// unsettled until then, or for waiting dead letters that an operator redrives.
     Moved = 5,
 }
 
@@ -337,7 +337,7 @@ pub struct Enqueue {
 }
 
 impl Enqueue {
-    /// The expiry time of messages that a full queue stores only to dead-letter them. It precedes
+    /// The expiry time of messages that a queue stores only to dead-letter or keep them. It precedes
     /// their record, which no TTL does. Any release therefore dead-letters them without a delivery,
     /// and no second record is needed that a failover could lose.
     pub const REFUSED_EXPIRY_MS: u64 = 1;

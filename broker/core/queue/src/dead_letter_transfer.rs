@@ -6,6 +6,7 @@ use bellwether_log::{Enqueue, Record, RemovalReason, Transfer, TransferRun};
 use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX, QueueId, Seq};
 
 use crate::offset_set::OffsetSet;
+use crate::state::State;
 use crate::{Guard, Queue};
 
 /// Transfer sequence numbers per millisecond: about a million, more than any queue uses. They track
@@ -42,7 +43,7 @@ impl Queue {
         let index = &self.state.index;
         let serving = self.serving.as_ref().filter(|_| index.missing_from().is_none())?;
         let dead = &self.state.dead_letters;
-        let waiting = dead.next_batch(serving.transfers.unroutable());
+        let waiting = serving.transfers.next_batch(dead);
         let lowest = waiting.iter().map(|letter| letter.run.first).min();
         Some(RoutingPoint {
             offset: lowest.unwrap_or(self.state.applied),
@@ -60,6 +61,12 @@ impl Queue {
     #[must_use]
     pub fn has_dead_letters(&self) -> bool {
         !self.state.dead_letters.is_empty()
+    }
+
+    /// The number of dead letters and moved messages that are not kept messages.
+    #[must_use]
+    pub fn pending_dead_letters(&self) -> u64 {
+        self.state.dead_letters.count() - self.kept_count()
     }
 
     /// The number of dead letters that their target queues have stored.
@@ -87,7 +94,7 @@ impl Queue {
         };
         let dead = &self.state.dead_letters;
         match dead.current().is_none() && dead.waiting() > serving.transfers.unroutable().len() {
-            true => dead.next_batch(serving.transfers.unroutable()),
+            true => serving.transfers.next_batch(dead),
             false => Vec::new(),
         }
     }
@@ -98,6 +105,14 @@ impl Queue {
         if let Some(serving) = &mut self.serving {
             serving.transfers.mark_unroutable(run);
             self.guards.held(Guard::UnroutableDeadLetterKept);
+        }
+    }
+
+    /// Skips dead letters until [`Queue::retry_unroutable`], because the queue has no dead-letter
+    /// exchange any more. Those that are kept messages remain so.
+    pub fn postpone_routing(&mut self, run: OffsetRange) {
+        if let Some(serving) = &mut self.serving {
+            serving.transfers.skip(run);
         }
     }
 
@@ -175,12 +190,7 @@ impl Queue {
     #[must_use]
     pub fn refused_in(&self, record: &Record) -> u64 {
         let Record::DeadLetter { why: RemovalReason::Expired, ranges } = record else { return 0 };
-        let deadlines = &self.state.deadlines;
-        let mut chunks: Vec<_> = ranges.iter().flat_map(|it| deadlines.chunks_of(*it)).collect();
-        chunks.dedup();
-        let refused = |chunk| deadlines.expired_in(chunk, 0, Enqueue::REFUSED_EXPIRY_MS);
-        let refused: OffsetSet = chunks.into_iter().flat_map(refused).collect();
-        ranges.iter().map(|range| refused.count_in(*range)).sum()
+        self.state.refused_among(ranges).len()
     }
 
     /// The record that starts a transfer of dead letters from [`Queue::next_dead_letters`], or of
@@ -199,5 +209,17 @@ impl Queue {
         let by_clock = time_ms.saturating_mul(SEQS_PER_MS).min(POSITION_MAX / 2);
         let first = self.state.dead_letters.next_seq().max(Seq(by_clock)).max(Seq(1));
         Record::Transfer(Transfer { first, time_ms, routes, runs })
+    }
+}
+
+impl State {
+    /// The messages in `ranges` that were stored as refused; see [`Enqueue::REFUSED_EXPIRY_MS`].
+    pub fn refused_among(&self, ranges: &[OffsetRange]) -> OffsetSet {
+        let deadlines = &self.deadlines;
+        let mut chunks: Vec<_> = ranges.iter().flat_map(|it| deadlines.chunks_of(*it)).collect();
+        chunks.dedup();
+        let refused = |chunk| deadlines.expired_in(chunk, 0, Enqueue::REFUSED_EXPIRY_MS);
+        let refused: OffsetSet = chunks.into_iter().flat_map(refused).collect();
+        ranges.iter().flat_map(|range| refused.runs(*range)).collect()
     }
 }

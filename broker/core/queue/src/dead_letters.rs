@@ -12,7 +12,7 @@ use bellwether_protocol::error::BrokenInvariant;
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId, Seq};
 
 use crate::merged;
-use crate::offset_set::{ALL_OFFSETS, OffsetSet};
+use crate::offset_set::{ALL_OFFSETS, OffsetSet, first_offsets};
 use crate::transfer_backlog::{BacklogRun, Backlogs};
 
 /// Maximum messages in one transfer: 1,024.
@@ -212,6 +212,11 @@ impl DeadLetters {
         self.waiting[reason_index(why)].contains(run)
     }
 
+    /// Whether all of `run` waits for a transfer, for any reasons.
+    pub fn is_all_waiting(&self, run: OffsetRange) -> bool {
+        self.waiting.iter().map(|set| set.count_in(run)).sum::<u64>() == run.count()
+    }
+
     /// Removes the dead letters in `range` that are in no transfer, and returns their number.
     pub fn discard_waiting(&mut self, range: OffsetRange) -> u64 {
         let removed: u64 = self.waiting.iter_mut().map(|set| set.remove(range)).sum();
@@ -310,6 +315,18 @@ impl DeadLetters {
             left -= letter.run.count();
             letter.run.count() > 0
         });
+        letters
+    }
+
+    /// The first of the `chosen` waiting dead letters that fit into a transfer, in offset order.
+    pub fn batch_among(&self, chosen: &OffsetSet) -> Vec<TransferRun> {
+        let mut letters = Vec::new();
+        for range in first_offsets(chosen.iter(), TRANSFER_MESSAGES_MAX) {
+            for (why, waiting) in REASONS.into_iter().zip(&self.waiting) {
+                letters.extend(waiting.runs(range).map(|run| TransferRun { run, why, route: 0 }));
+            }
+        }
+        letters.sort_unstable_by_key(|letter| letter.run.first);
         letters
     }
 

@@ -104,7 +104,7 @@ impl LeaderState {
             ack_timeouts: AckTimeouts::default(),
             length: LengthTracker::new(options.length_limit),
             dead_letters: options.dead_letters,
-            transfers: TransferTracker::default(),
+            transfers: TransferTracker::new(&state.dead_letters),
         };
         if !serving.waiting.delayed().messages().is_empty()
             || serving.waiting.delivers_out_of_order(state)

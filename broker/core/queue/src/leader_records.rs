@@ -87,6 +87,9 @@ impl LeaderState {
         if let Some(keys) = &mut self.keys {
             keys.on_committed(record, gone, state.applied);
         }
+        if let Record::DeadLetter { .. } = record {
+            self.transfers.on_dead_lettered(gone);
+        }
         match record {
             Record::Keys(KeyRecord::Dropped(enqueue)) => self.tail.on_committed(enqueue, state),
             Record::EpochStart { .. }
@@ -100,8 +103,8 @@ impl LeaderState {
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),
             Record::Annotate(entries) => self.tail.on_annotate_committed(base, entries),
             Record::Enqueue(enqueue) => self.commit_enqueue(base, enqueue, state, guards),
-            Record::Transfer(_) => {
-                self.transfers.on_committed();
+            Record::Transfer(transfer) => {
+                self.transfers.on_started(transfer);
                 // `gone` holds only moved messages here. Dead letters had already left the
                 // unsettled set.
                 self.commit_settles(base, gone)?;

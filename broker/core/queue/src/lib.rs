@@ -56,7 +56,8 @@
 //! an older message of its group (`groups.rs`). It can leave through expiry (`expiry.rs`), a length
 //! limit (`length_limit.rs`), the delivery limit (`retries.rs`) or a purge. With dead-lettering, a
 //! rejected, expired, dropped or poison message stays in the replicated state until its target
-//! queues have stored it (`dead_letters.rs`). `LeaderState` lists every state of a message.
+//! queues have stored it (`dead_letters.rs`), or within bounds if it has no target (`kept.rs`).
+//! `LeaderState` lists every state of a message.
 //!
 //! A stream uses the same replicated state. Reading removes nothing from it, and only retention
 //! does (`stream.rs`).
@@ -112,6 +113,7 @@ mod index_memory;
 mod index_rebuild;
 mod inspect;
 mod invariants;
+mod kept;
 mod key_backup;
 mod key_tail;
 mod keys;
@@ -163,6 +165,7 @@ pub use export::ExportedRun;
 pub use groups::{GROUPED_MESSAGES_MAX, GROUPS_MAX};
 pub use guard::{Guard, Guards};
 pub use inspect::ConsumerState;
+pub use kept::{KEPT_AGE_MS_MAX, KEPT_BYTES_MAX, KEPT_MESSAGES_MAX, KeptBounds, KeptCause};
 pub use keys::{KeyReport, PUBLISHERS_MAX};
 pub use leader::{
     CLAIM_RUNS_MAX, Claimed, DISPATCH_MESSAGES_MAX, IN_FLIGHT_MAX, QUEUE_ANNOTATIONS_BYTES_MAX,
@@ -178,7 +181,7 @@ pub use requeued::LOW_PRIORITY_MIN;
 pub use retry_delays::{DELAYS_MAX, LinearDelays};
 pub use salvage::{LogUse, OFFSET_JUMP, Salvage, Salvaged};
 pub use schedule::SCHEDULED_MAX;
-pub use screening::{Screened, Submission};
+pub use screening::{REBUILT_RETRIES_MAX, Screened, Submission};
 
 use cut::Cuts;
 use leader::LeaderState;
@@ -553,7 +556,7 @@ impl Queue {
     /// the queue.
     #[must_use]
     pub fn remove_expired(&self) -> Option<Record> {
-        self.serving.as_deref().and_then(LeaderState::remove_expired)
+        self.serving.as_ref()?.remove_expired(&self.state)
     }
 
     /// Why the queue refuses more messages, if it does: its ready and uncommitted messages have

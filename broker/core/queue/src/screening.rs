@@ -9,9 +9,10 @@ use std::collections::HashSet;
 
 use bellwether_log::{KeyRecord, KeyWindow, MessageKey, Screening};
 use bellwether_protocol::deduplication::{
-    DeduplicateBy, Deduplication, Marked, Marker, Role, Sender, own_ttl_ms,
+    DeduplicateBy, Deduplication, Marked, Marker, Original, Role, Sender, own_ttl_ms,
 };
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
+use bellwether_protocol::kept::{KeptNote, with_notes};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_protocol::publishing_ids::{PublisherName, PublishingIds};
@@ -21,6 +22,10 @@ use crate::Queue;
 use crate::key_tail::KeyTail;
 use crate::keys::{Entry, KeyHasher, KeyReport, PUBLISHERS_MAX};
 use crate::link_origins::LinkProducer;
+
+/// How many rebuilt retries of one job a queue stores in a row. Without a limit, a message that
+/// causes its own key again, such as a page that links to itself, would never end.
+pub const REBUILT_RETRIES_MAX: u8 = 20;
 
 /// How messages arrive at a queue.
 #[derive(Clone, Copy)]
@@ -87,6 +92,26 @@ pub struct Screened {
     pub screening: Option<Box<Screening>>,
     /// Whether each offered message is among `stored`.
     pub is_new: Vec<bool>,
+    /// The duplicates that may be the last copies of their jobs, with their notes. The caller stores
+    /// them as refused, before the record of `stored`.
+    pub kept: Option<MessageBlock>,
+}
+
+/// What becomes of one message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Store,
+    Drop,
+    /// It is a duplicate, and becomes a kept message.
+    Keep,
+}
+
+/// The stored message that has the same key as an offered one.
+#[derive(Clone, Copy)]
+struct Match {
+    offset: Offset,
+    is_in_window: bool,
+    is_queued: bool,
 }
 
 /// What one message is looked up by.
@@ -113,13 +138,16 @@ impl Queue {
         if let Some(ids) = submission.ids {
             screening.last_id = self.screen_ids(ids, &mut is_new).map(|id| (ids.name, id));
         }
+        let mut kept = Vec::new();
         if let Some(settings) = submission.settings {
-            screening.keys = self.screen_keys(settings, submission, messages, &mut is_new).into();
+            let keys = self.screen_keys(settings, submission, messages, &mut is_new, &mut kept);
+            screening.keys = keys.into();
         }
         let stored = select(messages, submission.routing_key, &is_new);
         screening.dropped = messages.count() - stored.count();
         let screening = (screening != Screening::default()).then(|| Box::new(screening));
-        Screened { stored, screening, is_new }
+        let kept = select_kept(messages, submission.routing_key, &kept);
+        Screened { stored, screening, is_new, kept }
     }
 
     /// Frees the keys of acked or rejected messages for the publishes that follow, although the
@@ -196,13 +224,15 @@ impl Queue {
         last.filter(|_| last > before)
     }
 
-    /// Clears `is_new` for repeated keys. Returns [`Screening::keys`].
+    /// Clears `is_new` for repeated keys, and adds the index and the key of each message to keep to
+    /// `kept`. Returns [`Screening::keys`].
     fn screen_keys(
         &mut self,
         settings: &Deduplication,
         submission: &Submission<'_>,
         messages: &MessageBlock,
         is_new: &mut [bool],
+        kept: &mut Vec<(usize, MessageKey)>,
     ) -> Vec<u8> {
         let is_by_id = settings.by == DeduplicateBy::MessageId;
         let is_retry = is_by_id && submission.sender.is_some_and(Sender::is_retrying);
@@ -212,17 +242,24 @@ impl Queue {
         let mut encoded = Vec::with_capacity(is_new.len() * MessageKey::BYTES);
         let lookups = lookups(settings, submission, messages, has_window);
         let marker = LazyCell::new(|| Marker::new(submission.queue, settings));
-        for (lookup, is_new) in lookups.iter().map(Option::as_ref).zip(is_new) {
+        for (index, (lookup, is_new)) in lookups.iter().map(Option::as_ref).zip(is_new).enumerate()
+        {
             if let Some(lookup) = lookup.filter(|_| *is_new && may_drop) {
                 *is_new = match self.duplicate_of(lookup, submission) {
-                    Some(original) => {
-                        let marked = marker.judge(&lookup.headers, original);
-                        let is_kept = self.is_returning(marked, original, submission)
-                            || is_by_id && self.keeps_possible_retry(original, submission);
-                        if !is_kept {
-                            self.count_drop(original);
+                    Some(found) => {
+                        let marked = marker.judge(&lookup.headers, found.offset);
+                        match self.judge_duplicate(marked, found, is_by_id, submission) {
+                            // One copy per original, also within this batch.
+                            Verdict::Store if matches!(marked, Marked::Rebuilt(_)) => {
+                                stored.insert(lookup.key)
+                            }
+                            Verdict::Store => true,
+                            Verdict::Drop => false,
+                            Verdict::Keep => {
+                                kept.push((index, lookup.key));
+                                false
+                            }
                         }
-                        is_kept
                     }
                     None if stored.insert(lookup.key) || lookup.own_ttl_ms == Some(0) => true,
                     // The original is in this batch, and so newer than any recalled mark.
@@ -240,17 +277,39 @@ impl Queue {
         if encoded.iter().all(|byte| *byte == 0) { Vec::new() } else { encoded }
     }
 
-    /// The offset of a message whose key is this one's, and still counts.
-    fn duplicate_of(&mut self, lookup: &Lookup, submission: &Submission<'_>) -> Option<Offset> {
+    /// A message whose key is this one's, and still counts.
+    fn duplicate_of(&mut self, lookup: &Lookup, submission: &Submission<'_>) -> Option<Match> {
         let keys = [Some(lookup.key), Some(lookup.key.with_ttl(0)), lookup.former_key];
         keys.into_iter().flatten().find_map(|key| {
             let (original, is_in_window) = self.original(key, submission.time_ms)?;
             // Release 0.1.5 stored no time with a key, so the copy's has to stand in.
             let stand_in = lookup.own_ttl_ms.filter(|_| original.key.ttl_ms().is_none());
-            let counts = is_in_window && !original.is_past(stand_in, submission.time_ms)
-                || original.is_queued() && !self.has_left(original.offset, submission);
-            counts.then_some(original.offset)
+            let is_in_window = is_in_window && !original.is_past(stand_in, submission.time_ms);
+            let is_queued = original.is_queued() && !self.has_left(original.offset, submission);
+            let found = Match { offset: original.offset, is_in_window, is_queued };
+            (is_in_window || is_queued).then_some(found)
         })
+    }
+
+    fn judge_duplicate(
+        &mut self,
+        marked: Marked,
+        found: Match,
+        is_by_id: bool,
+        submission: &Submission<'_>,
+    ) -> Verdict {
+        if let Marked::Rebuilt(held) = marked
+            && self.key_window().follows_messages
+        {
+            return judge_rebuilt(held, found);
+        }
+        if self.is_returning(marked, found.offset, submission)
+            || is_by_id && self.keeps_possible_retry(found.offset, submission)
+        {
+            return Verdict::Store;
+        }
+        self.count_drop(found.offset);
+        Verdict::Drop
     }
 
     /// Whether a message's marks show that it may be the last copy of its job.
@@ -265,7 +324,7 @@ impl Queue {
                 let may_be_gone = self.is_held(original) || self.has_left(original, submission);
                 submission.is_from_link() && may_be_gone
             }
-            Marked::No => false,
+            Marked::No | Marked::Rebuilt(_) => false,
         }
     }
 
@@ -311,6 +370,19 @@ impl Queue {
     }
 }
 
+/// Judges a duplicate as if its publisher had first acked `held`. A window would drop it even then,
+/// but it may be the last copy of its job (G26).
+fn judge_rebuilt(held: Original, found: Match) -> Verdict {
+    let has_other_copy = found.offset > held.offset && found.is_queued;
+    if has_other_copy {
+        Verdict::Drop
+    } else if found.is_in_window || held.retries >= REBUILT_RETRIES_MAX {
+        Verdict::Keep
+    } else {
+        Verdict::Store
+    }
+}
+
 /// All keys are computed first, so that the cache misses of their lookups overlap.
 fn lookups(
     settings: &Deduplication,
@@ -333,6 +405,26 @@ fn lookups(
         }));
     }
     lookups
+}
+
+/// The messages at the indexes in `kept`, each with the note for its key.
+fn select_kept(
+    messages: &MessageBlock,
+    routing_key: &RoutingKey,
+    kept: &[(usize, MessageKey)],
+) -> Option<MessageBlock> {
+    if kept.is_empty() {
+        return None;
+    }
+    let mut is_kept = vec![false; messages.count() as usize];
+    for (index, _) in kept {
+        is_kept[*index] = true;
+    }
+    let note_of = |index: u32| {
+        let (_, MessageKey(key)) = kept[index as usize];
+        KeptNote::Retry { key: (key >> u64::BITS) as u64 }
+    };
+    Some(with_notes(&select(messages, routing_key, &is_kept), note_of))
 }
 
 /// The messages for which `is_new` is set.

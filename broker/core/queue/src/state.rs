@@ -414,7 +414,8 @@ impl State {
         removed
     }
 
-    /// Removes a transfer's moved messages, which stay unsettled until the transfer starts.
+    /// Removes a transfer's moved messages, which stay unsettled until the transfer starts. Kept
+    /// messages are moved from among the waiting dead letters.
     fn remove_moved(
         &mut self,
         base: Offset,
@@ -422,12 +423,16 @@ impl State {
         gone: &mut Vec<OffsetRange>,
     ) -> Result<(), BrokenInvariant> {
         let moved = transfer.runs.iter().filter(|part| part.why == RemovalReason::Moved);
-        let moved: Vec<_> = moved.map(|part| part.run).collect();
+        let (kept, moved): (Vec<_>, Vec<_>) =
+            moved.map(|part| part.run).partition(|run| self.dead_letters.is_all_waiting(*run));
         if moved.iter().any(|run| !self.unsettled.contains(*run)) {
             let what = "a moved message is not in the queue".to_owned();
             return Err(BrokenInvariant { what, at: base });
         }
         self.remove_messages(&moved, gone);
+        for run in kept {
+            self.dead_letters.discard_waiting(run);
+        }
         Ok(())
     }
 

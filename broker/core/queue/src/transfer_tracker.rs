@@ -1,18 +1,36 @@
 //! What only a leader knows about its transfers: the records that are not committed yet, and the dead
 //! letters for which it has found no target.
 
+use bellwether_log::{Transfer, TransferRun};
 use bellwether_protocol::ids::OffsetRange;
 
+use crate::dead_letters::DeadLetters;
+use crate::kept::Kept;
 use crate::offset_set::OffsetSet;
 
+/// *Invariant:* all sets hold only waiting dead letters, and none is both unroutable and unrouted.
 #[derive(Debug, Default)]
 pub(crate) struct TransferTracker {
     /// The number of uncommitted records that start or complete a transfer.
     uncommitted: u32,
+    /// The dead letters that routing skips, including the kept ones.
     unroutable: OffsetSet,
+    /// Those of them that wait without bounds.
+    blocked: OffsetSet,
+    /// The dead letters to route, so that finding them does not visit the unroutable ones. It lacks
+    /// those that a transfer has given back or that a restore has added.
+    unrouted: OffsetSet,
+    /// See [`crate::Queue::presume_kept`].
+    presumed_kept: OffsetSet,
+    pub kept: Kept,
 }
 
 impl TransferTracker {
+    pub fn new(dead: &DeadLetters) -> TransferTracker {
+        let unrouted = dead.waiting_by_reason().iter().flat_map(OffsetSet::iter).collect();
+        TransferTracker { unrouted, ..TransferTracker::default() }
+    }
+
     /// Counts a record that starts or completes a transfer.
     pub fn on_appended(&mut self) {
         self.uncommitted += 1;
@@ -22,20 +40,70 @@ impl TransferTracker {
         self.uncommitted = self.uncommitted.saturating_sub(1);
     }
 
+    /// Handles the commit of the record that starts `transfer`.
+    pub fn on_started(&mut self, transfer: &Transfer) {
+        self.on_committed();
+        for TransferRun { run, .. } in &transfer.runs {
+            self.unroutable.remove(*run);
+            self.blocked.remove(*run);
+            self.unrouted.remove(*run);
+            self.presumed_kept.remove(*run);
+            self.kept.remove(*run);
+        }
+    }
+
+    /// Handles the commit of a record that has dead-lettered these messages.
+    pub fn on_dead_lettered(&mut self, runs: &[OffsetRange]) {
+        self.unrouted.extend(runs.iter().copied());
+    }
+
     /// Whether the committed state tells which transfer is in progress.
     pub fn is_certain(&self) -> bool {
         self.uncommitted == 0
+    }
+
+    /// The dead letters for the next transfer.
+    pub fn next_batch(&self, dead: &DeadLetters) -> Vec<TransferRun> {
+        match self.unrouted.len() + self.unroutable.len() == dead.waiting() {
+            true => dead.batch_among(&self.unrouted),
+            false => dead.next_batch(&self.unroutable),
+        }
     }
 
     pub fn unroutable(&self) -> &OffsetSet {
         &self.unroutable
     }
 
+    /// The number of unroutable dead letters that are not kept messages.
+    pub fn blocked(&self) -> u64 {
+        self.blocked.len()
+    }
+
+    /// The number of dead letters that count toward no length limit.
+    pub fn exempt(&self) -> u64 {
+        self.kept.len() + self.presumed_kept.len()
+    }
+
+    pub fn presume_kept(&mut self) {
+        self.presumed_kept = self.unrouted.clone();
+    }
+
     pub fn mark_unroutable(&mut self, run: OffsetRange) {
+        self.skip(run);
+        self.blocked.insert(run);
+        self.kept.remove(run);
+    }
+
+    pub fn skip(&mut self, run: OffsetRange) {
         self.unroutable.insert(run);
+        self.unrouted.remove(run);
+        self.presumed_kept.remove(run);
     }
 
     pub fn retry_unroutable(&mut self) {
-        self.unroutable = OffsetSet::default();
+        let retries = self.kept.retries();
+        self.unrouted.extend(self.unroutable.without(&retries).iter());
+        self.unroutable = retries;
+        self.blocked = OffsetSet::default();
     }
 }

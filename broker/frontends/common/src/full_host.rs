@@ -54,7 +54,7 @@ impl Client {
     ) -> Terms {
         let delays_acks = waits && overshoot.holds_any();
         let Some(host) = self.service.metrics.limits.full_host(&self.host) else {
-            return Terms { waits, delays_acks, may_overshoot: waits };
+            return Terms { waits, delays_acks, may_overshoot: waits, ..Terms::default() };
         };
         let may_overshoot = waits || overshoot.allows_publish(&host);
         if may_overshoot {
@@ -67,7 +67,7 @@ impl Client {
                 overshoot.note_published(&host, bytes);
             }
         }
-        Terms { waits, delays_acks, may_overshoot }
+        Terms { waits, delays_acks, may_overshoot, ..Terms::default() }
     }
 
     /// Makes later acks wait for a publish without a confirm. A queue that ends with its connection

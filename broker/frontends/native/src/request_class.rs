@@ -204,6 +204,7 @@ fn of_backlog(request: &BacklogRequest) -> Class {
         | BacklogRequest::ListScheduled { .. }
         | BacklogRequest::ChangeScheduled { .. }
         | BacklogRequest::RemoveMessages { .. }
+        | BacklogRequest::RedriveKept { .. }
         | BacklogRequest::SetCursor { .. } => class,
     }
 }

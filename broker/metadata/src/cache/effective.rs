@@ -108,6 +108,9 @@ impl Effective {
             drops_unroutable: has_exchange
                 && *kind != QueueType::Native
                 && settings.text(key::DEAD_LETTER_STRATEGY) != Some("at-least-once"),
+            keeps_failures: has_exchange
+                && *kind != QueueType::Native
+                && !settings.has(key::DEAD_LETTER_STRATEGY),
             dead_letters_refused: has_exchange
                 && settings.text(key::OVERFLOW) == Some("reject-publish-dlx"),
             consumer_timeout_ms: settings.count(key::CONSUMER_TIMEOUT),

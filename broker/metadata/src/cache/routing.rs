@@ -114,6 +114,13 @@ impl Catalog {
         queues.iter().filter_map(with_kind).collect()
     }
 
+    /// Whether the queue holds the messages of a delayed exchange.
+    #[must_use]
+    pub fn is_delay_queue(&self, queue: QueueId) -> bool {
+        let tree = self.shared.tree();
+        tree.queue(queue).is_some_and(|(definition, ..)| definition.behavior.is_delay_queue)
+    }
+
     /// Since when this broker knows of a queue in `host` that deduplicates by message id.
     #[must_use]
     pub fn checks_message_ids_since(&self, host: &VirtualHost) -> Option<Instant> {

@@ -175,7 +175,8 @@ pub(super) fn reserved(name: &QueueName) -> ErrorBody {
     ErrorBody::not_done(ErrorCode::NotAllowed, text)
 }
 
-/// A classic queue, so that a message that is unroutable when it is due is dropped.
+/// A classic queue, so that a message that is unroutable when it is due is dropped, unless it is
+/// mandatory.
 fn declaration(exchange: &ExchangeName) -> (QueueOptions, AmqpDeclaration) {
     let options = QueueOptions {
         dead_letters: DeadLetters { exchange: Some(exchange.clone()), routing_key: None },

@@ -57,6 +57,8 @@ pub struct Dispatch {
     pub ids: Option<Arc<PublishingIds>>,
     /// See [`Publish::is_retry`]. A native connection derives `sender` from it.
     pub is_retry: Option<bool>,
+    /// See [`Publish::mandatory`]. A native connection adds it to `sender` for a delay queue.
+    pub is_mandatory: bool,
 }
 
 /// A frame's messages, as routed to one queue.
@@ -70,6 +72,7 @@ pub(super) struct Part {
     age_ms: Option<u64>,
     may_be_rerouted: bool,
     is_retry: Option<bool>,
+    is_mandatory: bool,
     pub exchange: ExchangeName,
     pub routing_key: RoutingKey,
     pub messages: MessageBlock,
@@ -105,6 +108,7 @@ impl Part {
             age_ms: if frame.resent { frame.age_ms } else { Some(0) },
             may_be_rerouted,
             is_retry: frame.is_retry,
+            is_mandatory: frame.mandatory,
             exchange: frame.exchange.clone(),
             routing_key: frame.routing_key.clone(),
             messages: frame.messages.clone(),
@@ -459,6 +463,7 @@ impl Lane {
             sender: None,
             ids: None,
             is_retry: part.is_retry,
+            is_mandatory: part.is_mandatory,
         }
     }
 

@@ -27,6 +27,7 @@ pub(crate) enum Removal {
     QueueDeleted,
     DeadLetterCycle,
     UnroutableDeadLetter,
+    KeptBeyondBounds,
 }
 
 impl Removal {
@@ -71,7 +72,9 @@ impl Removal {
             Removal::Rejected => {}
             Removal::Purged | Removal::QueueDeleted => metrics.purged_messages.add(messages),
             Removal::DeadLetterCycle => metrics.dead_letters_cyclic.add(messages),
-            Removal::UnroutableDeadLetter => metrics.dead_letters_dropped.add(messages),
+            Removal::UnroutableDeadLetter | Removal::KeptBeyondBounds => {
+                metrics.dead_letters_dropped.add(messages);
+            }
         }
     }
 
@@ -123,6 +126,13 @@ impl Removal {
                     exchange = exchange.map(|name| name.as_str()),
                     "dropped unroutable dead letters; bind a queue to the dead-letter exchange, or \
                      set x-dead-letter-strategy to at-least-once to keep them"
+                );
+            }
+            Removal::KeptBeyondBounds => {
+                warn!(
+                    %queue, %vhost, messages, reason = "kept_limit",
+                    "dropped the oldest kept messages for their number, size or age, or to free \
+                     space; `bellwether queue explain` says why the queue keeps messages"
                 );
             }
         }

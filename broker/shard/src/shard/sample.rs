@@ -53,7 +53,8 @@ fn add_to(sample: &mut ShardSample, log: &ReplicatedLog, now: Instant) {
     sample.ready += counts.ready;
     sample.delayed += counts.delayed;
     sample.unsettled += counts.delivered;
-    sample.dead_letters += counts.dead_letters_waiting;
+    sample.dead_letters += log.machine().pending_dead_letters();
+    sample.kept += log.machine().kept_count();
     sample.uncommitted += state.end.0.saturating_sub(state.high_watermark.0);
     sample.without_lease += u64::from(log.is_serving() && !log.term().lease().is_valid(now));
     for lag in log.replica().lags(now) {
@@ -84,18 +85,20 @@ fn importance(queue: &LocalQueue) -> Importance {
         QueueKind::of(log.id()).is_ephemeral() || log.definition().lifetime.auto_delete;
     // A stream's retained messages wait for nobody.
     let is_stream = QueueKind::of(log.id()).is_stream();
-    let backlog = if is_stream { 0 } else { counts.ready + counts.dead_letters_waiting };
+    let backlog = if is_stream { 0 } else { counts.ready + log.machine().pending_dead_letters() };
     Importance::of(is_temporary, backlog, queue.consumer_count())
 }
 
 fn row(queue: &LocalQueue, stream_bytes: Option<u64>) -> QueueSample {
     let log = queue.log();
     let state = log.replica().state().map(|(state, _)| state);
+    let mut counts = log.counts(queue.consumer_count());
+    counts.dead_letters_waiting = log.machine().pending_dead_letters();
     QueueSample {
         virtual_host: log.definition().virtual_host.clone(),
         queue: log.name().clone(),
         importance: importance(queue),
-        counts: log.counts(queue.consumer_count()),
+        counts,
         counters: *log.counters(),
         replicas: state.map_or(0, |state| state.replicas.len() as u64),
         in_sync: state.map_or(0, |state| state.isr.len() as u64),

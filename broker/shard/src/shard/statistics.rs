@@ -21,6 +21,7 @@ use super::request::send_reply;
 pub use super::service::ConsumerSample;
 use super::turn::Shard;
 use crate::names::QueueKind;
+use crate::telemetry::metrics::limits::HostBytes;
 use crate::telemetry::metrics::queues::QueueCounters;
 
 /// The offsets that [`OldestBatches`] covers at most.
@@ -47,7 +48,7 @@ pub enum StatisticsQuery {
     /// Lists the replicas, followers included, that overrun their share of the index memory.
     IndexOverruns(oneshot::Sender<Vec<(VirtualHost, QueueName)>>),
     /// Sums the bytes of their messages by virtual host.
-    StoredBytes(oneshot::Sender<HashMap<VirtualHost, u64>>),
+    StoredBytes(oneshot::Sender<HashMap<VirtualHost, HostBytes>>),
     /// Reads the size and the traffic of all replicas, followers included.
     Load(oneshot::Sender<ShardLoad>),
 }
@@ -110,12 +111,13 @@ impl Shard {
                 let mut sums = HashMap::new();
                 for log in all.map(|queue| queue.log()).filter(|log| log.current_term().is_some()) {
                     let host = &log.definition().virtual_host;
-                    let bytes = match is_topic_log_id(log.id()) {
+                    let used = match is_topic_log_id(log.id()) {
                         true => ctx.environment.metrics.limits.topic_log(host).bytes,
                         // The journal takes the messages of one batch as equal in size.
-                        false => ctx.logs.live_bytes(log.id()).max(log.machine().counts().bytes),
+                        false => live_bytes(log, ctx).max(log.machine().counts().bytes),
                     };
-                    if bytes > 0 {
+                    let bytes = HostBytes { used, kept: log.machine().kept_stats().bytes };
+                    if bytes != HostBytes::default() {
                         *sums.entry(host.clone()).or_default() += bytes;
                     }
                 }
@@ -150,12 +152,13 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
     activity.deduplication = deduplication_stats(log);
     let index_bytes = log.machine().index_bytes() + ctx.logs.index_bytes(log.id());
     activity.memory_bytes = Some(index_bytes + activity.deduplication.map_or(0, |keys| keys.bytes));
-    activity.dead_letters_waiting = counts.dead_letters_waiting;
+    activity.dead_letters_waiting = log.machine().pending_dead_letters();
+    activity.kept = Some(log.machine().kept_stats()).filter(|kept| kept.messages() > 0);
     activity.consumers = queue.consumer_count();
     // The state machine knows the sizes only if a work queue has a byte limit.
     let is_stream = QueueKind::of(log.id()).is_stream();
     let on_disk = oldest.is_some() && (is_stream || log.definition().limits.max_bytes.is_none());
-    activity.bytes = if on_disk { ctx.logs.live_bytes(log.id()) } else { counts.bytes };
+    activity.bytes = if on_disk { live_bytes(log, ctx) } else { counts.bytes };
     activity.traffic = traffic(log.counters()).since(traffic(term.counters_before()));
     let host = log.definition().virtual_host.clone();
     let lacks_sizes = on_disk && !is_stream;
@@ -168,6 +171,11 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
         lacks_sizes,
         clock_offset_ms: log.clock_offsets().current().offset_ms,
     })
+}
+
+/// The disk space of the queue's messages, without the kept ones.
+fn live_bytes(log: &ReplicatedLog, ctx: &ShardContext) -> u64 {
+    ctx.logs.live_bytes(log.id()).saturating_sub(log.machine().kept_stats().bytes)
 }
 
 pub(super) fn deduplication_stats(log: &ReplicatedLog) -> Option<DeduplicationStats> {

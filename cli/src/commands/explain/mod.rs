@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bellwether_client::Client;
 use bellwether_client::admin::{ReplicaDetail, ReplicaRole, TaintNote};
-use bellwether_management::operations::leader_findings;
+use bellwether_management::operations::{kept, leader_findings};
 use serde_json::{Value, json};
 
 pub use bellwether_management::operations::{diagnosis, facts};
@@ -61,6 +61,9 @@ async fn dead_letters(client: &Client, facts: &Facts) -> Option<String> {
     let exchange = queue.dead_letters.exchange.as_ref()?;
     let described = tokio::time::timeout(COUNTS_TIMEOUT, client.describe(&queue.name)).await;
     let waiting = described.ok()?.ok()?.counts.dead_letters_waiting;
+    // The leader's findings describe the kept ones.
+    let kept = tokio::time::timeout(COUNTS_TIMEOUT, kept::count(client, &queue.name)).await;
+    let waiting = waiting.saturating_sub(kept.ok().and_then(Result::ok).unwrap_or(0));
     (waiting > 0).then(|| {
         format!(
             "{} to be forwarded through exchange {exchange:?}. If this persists, check that the \

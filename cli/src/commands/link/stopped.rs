@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bellwether_client::{Client, ClientBuilder};
-use bellwether_management::operations::links;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -65,7 +64,7 @@ pub(super) async fn run(
 /// Waits for the listing, which a `cluster status --check` after this command reads.
 async fn await_listing(client: &Client) -> Result<(), Failure> {
     let deadline = Instant::now() + LISTING_LAG_MAX;
-    while links::list(client, None).await?.iter().any(|link| link.is_stopped) {
+    while client.links(None).await?.iter().any(|link| link.is_stopped) {
         if Instant::now() >= deadline {
             print_warning("some links are still stopped; see `bellwether link list --all-vhosts`");
             break;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bellwether_client::admin::BrowsedMessage;
 use bellwether_client::{Client, Headers, QueueName};
+use bellwether_management::operations::kept;
 use bellwether_management::operations::moving::{
     ARRIVAL_TIMEOUT, Death, POLL_INTERVAL, REASONS, Tally, Transfer,
 };
@@ -78,7 +79,8 @@ impl MoveArgs {
 #[derive(Args, Debug)]
 #[command(after_help = MOVE_AFTER_HELP)]
 pub struct RedriveArgs {
-    /// Dead-letter queue to take the messages from
+    /// Dead-letter queue to take the messages from. Without a filter, the queue also gets back the
+    /// messages that it keeps
     #[arg(value_name = "QUEUE")]
     source: QueueName,
     /// Redrive only messages dead-lettered for this reason
@@ -125,7 +127,7 @@ pub async fn run_move(client: &Client, args: &MoveArgs, json: bool) -> Result<()
         let action = format!("moved to {destination}, unless still scheduled");
         return Box::pin(remove::preview(client, &args.from, filter, *max, &action, json)).await;
     }
-    move_messages(client, &args.from, &args.pace, json, to).await
+    move_messages(client, &args.from, &args.pace, false, json, to).await
 }
 
 /// Runs `queue redrive`.
@@ -140,13 +142,18 @@ pub async fn run_redrive(client: &Client, args: &RedriveArgs, json: bool) -> Res
             && args.died_in.as_ref().is_none_or(|queue| *queue == death.queue);
         (is_wanted && death.queue != args.source).then_some(death.queue)
     };
-    move_messages(client, &args.source, &args.pace, json, to).await
+    // Kept messages cannot be browsed, so no filter could tell them apart.
+    let with_kept = args.reason.is_none()
+        && args.pace.filter == FilterArgs::default()
+        && args.died_in.as_ref().is_none_or(|queue| *queue == args.source);
+    move_messages(client, &args.source, &args.pace, with_kept, json, to).await
 }
 
 async fn move_messages(
     client: &Client,
     from: &QueueName,
     pace: &MoveOptions,
+    with_kept: bool,
     json: bool,
     to: impl Fn(&Headers) -> Option<QueueName>,
 ) -> Result<(), Failure> {
@@ -154,7 +161,10 @@ async fn move_messages(
     let mover = outage::attach(client, from, client.consumer(from.as_str()).mover());
     let mover = signals.interruptible(mover).await?;
     let mut transfer = Transfer::new(client, mover, pace.max, Terminal::new(signals, pace.rate));
-    let done = scan(client, &mut transfer, from, &pace.filter, to).await;
+    let mut done = scan(client, &mut transfer, from, &pace.filter, to).await;
+    if with_kept && done.is_ok() {
+        done = transfer.redrive_kept(from).await;
+    }
     let Transfer { mover, supervisor, tally, .. } = transfer;
     let Terminal { mut signals, bar, .. } = supervisor;
     bar.finish_and_clear();
@@ -233,7 +243,11 @@ fn print_report(from: &QueueName, tally: &Tally, json: bool) -> Result<(), Failu
     }
     for (queue, messages) in moved {
         let text = if *messages == 1 { "message was" } else { "messages were" };
-        print_line(&format!("{} {text} moved from queue {from} to {queue}", grouped(*messages)))?;
+        let messages = grouped(*messages);
+        print_line(&match queue == from {
+            true => format!("{messages} kept {text} returned to queue {from}"),
+            false => format!("{messages} {text} moved from queue {from} to {queue}"),
+        })?;
     }
     if *unknown > 0 {
         let messages = counted(*unknown, "message", "messages");
@@ -247,7 +261,10 @@ fn print_report(from: &QueueName, tally: &Tally, json: bool) -> Result<(), Failu
 async fn wait_for_arrival(client: &Client, from: &QueueName) -> Result<(), Failure> {
     let until = Instant::now() + ARRIVAL_TIMEOUT;
     loop {
-        let waiting = client.describe(from).await?.counts.dead_letters_waiting;
+        let mut waiting = client.describe(from).await?.counts.dead_letters_waiting;
+        if waiting > 0 {
+            waiting = waiting.saturating_sub(kept::count(client, from).await?);
+        }
         if waiting == 0 {
             return Ok(());
         }

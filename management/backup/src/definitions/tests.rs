@@ -19,6 +19,7 @@ fn definitions() -> Definitions {
         arguments: ArgumentsJson::default(),
     };
     Definitions {
+        cluster: None,
         format: 1,
         parameters: Vec::new(),
         virtual_host: "/".into(),
@@ -133,7 +134,7 @@ fn a_backup_round_trips_and_a_newer_format_is_refused() {
     let text = serde_json::to_vec(&definitions()).unwrap();
     assert_eq!(parse(&text), Ok(definitions()));
     let error = parse(br#"{"format": 15, "something": "else"}"#).unwrap_err();
-    assert!(error.contains("format 14") && error.contains("up to 13"), "{error}");
+    assert!(error.contains("format 15") && error.contains("up to 14"), "{error}");
     assert!(parse(b"[]").unwrap_err().contains("not a definitions backup"));
 }
 

@@ -111,7 +111,7 @@ async fn move_to(caller: Caller, path: Segments, body: Fields) -> Result<Json<Re
     }
     let (client, to) = (scope::client(&caller, &path).await?, QueueName::new(to)?);
     from_leader(to.as_str(), client.describe(&to)).await?;
-    run(&client, name, &order, |_| Some(to.clone())).await
+    run(&client, name, &order, false, |_| Some(to.clone())).await
 }
 
 async fn redrive(caller: Caller, path: Segments, body: Fields) -> Result<Json<Report>, ApiError> {
@@ -128,13 +128,16 @@ async fn redrive(caller: Caller, path: Segments, body: Fields) -> Result<Json<Re
         let is_wanted = reason.is_none_or(|reason| reason == death.reason);
         (is_wanted && death.queue.as_str() != name).then_some(death.queue)
     };
-    run(&scope::client(&caller, &path).await?, name, &order, origin).await
+    // A range names chosen messages, or continues a request that has taken the kept ones.
+    let with_kept = reason.is_none() && order.from == 0 && order.until.is_none();
+    run(&scope::client(&caller, &path).await?, name, &order, with_kept, origin).await
 }
 
 async fn run(
     client: &Client,
     source: &str,
     order: &Order,
+    with_kept: bool,
     destination: impl Fn(&BrowsedMessage) -> Option<QueueName>,
 ) -> Result<Json<Report>, ApiError> {
     let choice = order.choice()?;
@@ -146,13 +149,16 @@ async fn run(
     let mover = from_leader(source, client.consumer(source).mover()).await?;
     let mut transfer = Transfer::new(client, mover, order.max, Request);
     let mut report = Report::default();
-    let outcome = match choice {
+    let mut outcome = match choice {
         Some(Choice { basis, messages }) => {
             transfer.mover.set_basis(basis);
             transfer.move_chosen(messages).await
         }
         None => scan(client, &mut transfer, source, order, destination, &mut report).await,
     };
+    if with_kept && outcome.is_ok() {
+        outcome = transfer.redrive_kept(&QueueName::new(source)?).await;
+    }
     let Transfer { mover, tally, .. } = transfer;
     mover.close().await;
     match outcome {

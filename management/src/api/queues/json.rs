@@ -14,7 +14,7 @@ use crate::api::figures::{History, counts, write_length_rates, write_message_sta
 use crate::api::input::Parameters;
 use crate::api::nodes::{node_name, node_names};
 use crate::api::writer::{self, Object};
-use crate::operations::deduplication;
+use crate::operations::{deduplication, kept};
 use crate::{ApiError, Caller};
 
 /// Converts the queues of one response.
@@ -132,6 +132,9 @@ impl Presenter {
         out.field("message_bytes_ready", ready_bytes);
         out.field("message_bytes_unacknowledged", activity.bytes - ready_bytes);
         out.field("messages_dlx", activity.dead_letters_waiting);
+        if let Some(stats) = activity.kept {
+            out.field("kept", kept::to_json(stats));
+        }
         if let Some(stats) = activity.deduplication {
             out.field("deduplication", deduplication::to_json(stats));
         }

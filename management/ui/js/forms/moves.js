@@ -71,6 +71,9 @@ export function openRedrive(queue, message) {
         "Each dead letter among the ",
         amount(queue.messages_ready, "ready message"),
         " leaves this queue and returns to the queue that last dead-lettered it.",
+        queue.kept
+          ? ` Unless you choose a reason, this queue also gets back its ${counted(queue.kept.messages, "kept message")}.`
+          : "",
       ];
   openDialog({
     title: [

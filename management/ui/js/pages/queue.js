@@ -14,6 +14,7 @@ import {
 } from "../components/blocks.js";
 import { deduplicationCard } from "../components/deduplication.js";
 import { historyCharts, historyQuery, rangeSelector } from "../components/history.js";
+import { keptNotice } from "../components/kept.js";
 import { loadScheduled, scheduledCard } from "../components/scheduled.js";
 import { CONSUMERS_MAX, consumerTable, healthBadge, oldest } from "../components/shared.js";
 import { loadPage, pagedCard } from "../components/table.js";
@@ -129,6 +130,7 @@ function view(data, browser) {
           `In transit to other queues: ${counted(queue.messages_dlx, "dead letter")}. If this lasts, check that a queue is bound to the dead-letter exchange and accepts messages.`,
         )
       : null,
+    !explanation && keptNotice(queue.kept),
     figures(queue),
     tabs(offeredTabs(queue, access), tab),
     data.publishers && overviewTab(queue, data.publishers),

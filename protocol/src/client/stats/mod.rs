@@ -79,8 +79,8 @@ pub use overview::{
 };
 pub use query::{ClientQuery, ClientSort, NameFilter, Page, QueueQuery, QueueSort};
 pub use queues::{
-    DeduplicationStats, EarlierLengths, IgnoredOption, QueueActivity, QueueDetail, QueueState,
-    QueueStats, ReplicaLag,
+    DeduplicationStats, EarlierLengths, IgnoredOption, KeptStats, QueueActivity, QueueDetail,
+    QueueState, QueueStats, ReplicaLag,
 };
 pub use reports::{
     BrokerReport, ClientCount, ClientKind, ClientReport, HostReport, QueueReport, ReportRequest,

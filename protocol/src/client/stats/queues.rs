@@ -98,7 +98,7 @@ record! {
         unacked: u64,
         /// Messages that are scheduled or wait for a retry.
         delayed: u64,
-        /// Dead letters that their target queues have not stored yet.
+        /// Dead letters that their target queues have not stored yet, without those in `kept`.
         dead_letters_waiting: u64,
         /// Attached consumers.
         consumers: u32,
@@ -123,6 +123,33 @@ record! {
         memory_bytes: Option<u64>,
         /// The lengths at the start of the time that `rates` cover. Older leaders send none.
         earlier: Option<EarlierLengths>,
+        /// Set if the queue keeps messages that it would otherwise have dropped.
+        kept: Option<KeptStats>,
+    }
+}
+
+record! {
+    /// The messages that a queue keeps within bounds instead of dropping them, by cause.
+    #[derive(Copy, Default)]
+    KeptStats {
+        /// Rejected messages that the dead-letter exchange routes to no queue.
+        rejected: u64,
+        /// Messages past their delivery limit that it routes to no queue.
+        delivery_limit: u64,
+        /// Mandatory messages that their delayed exchange routes to no queue.
+        delayed: u64,
+        /// Duplicates whose publisher held the original, so that they may be retries.
+        retries: u64,
+        /// The size of all of them.
+        bytes: u64,
+    }
+}
+
+impl KeptStats {
+    /// The messages of all causes.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        self.rejected + self.delivery_limit + self.delayed + self.retries
     }
 }
 

@@ -487,6 +487,7 @@ fn requests() -> Vec<(&'static str, Request)> {
                 dry_run: true,
             }),
         ),
+        ("RedriveKept", Request::Backlog(BacklogRequest::RedriveKept { queue: name("q"), max: 9 })),
         ("PauseQueue", Request::PauseQueue { queue: name("q"), paused: true }),
         (
             "Extend",

@@ -59,7 +59,7 @@ impl ConnectionMarks {
         let is_memory_low = memory.held(Pool::Outboxes).get() > half;
         let spare = if is_memory_low { SPARE_MARKS_LOW_MEMORY } else { SPARE_MARKS };
         if marks.is_due_for_pruning(spare) {
-            marks.prune(DeliveryRef::is_held);
+            marks.prune(spare, DeliveryRef::is_held);
         }
         let charge = charge.get_or_insert_with(|| MemoryCharge::new(metrics, Pool::Outboxes, 0));
         charge.set(marks.memory_bytes());

@@ -4,6 +4,7 @@ use bellwether_log::{Enqueue, Record, RemovalReason};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use super::LeaderState;
+use crate::expiry::REMOVE_RANGES_MAX;
 use crate::guard::{Guard, Guards};
 use crate::state::State;
 
@@ -106,8 +107,16 @@ impl LeaderState {
         ranges.iter().map(remove).sum()
     }
 
-    pub fn remove_expired(&self) -> Option<Record> {
+    pub fn remove_expired(&self, state: &State) -> Option<Record> {
         let ranges = self.expiry.next_removal();
+        // Kept retries are stored as refused, and must stay also without a dead-letter exchange.
+        if !self.dead_letters && self.keys.is_some() {
+            let refused = state.refused_among(&ranges);
+            if !refused.is_empty() {
+                let ranges = refused.iter().take(REMOVE_RANGES_MAX).collect();
+                return Some(Record::DeadLetter { why: RemovalReason::Expired, ranges });
+            }
+        }
         (!ranges.is_empty()).then(|| self.removal_record(RemovalReason::Expired, ranges))
     }
 

@@ -10,16 +10,16 @@ use crate::ranges::merged;
 use crate::state::State;
 
 impl LeaderState {
-    /// The dead letters that count against the limits.
+    /// The dead letters that count against the limits. Kept messages never do.
     ///
     /// For incoming dead letters, the queue's own dead letters count only if they are unroutable.
     /// Otherwise two queues that dead-letter to each other, or one that dead-letters to itself,
     /// would deadlock.
     fn counted_dead_letters(&self, state: &State, for_dead_letters: bool) -> u64 {
         if for_dead_letters {
-            self.transfers.unroutable().len()
+            self.transfers.blocked()
         } else {
-            state.dead_letters.count()
+            state.dead_letters.count() - self.transfers.exempt()
         }
     }
 
@@ -27,7 +27,7 @@ impl LeaderState {
     pub fn blocked_dead_letters(&self, state: &State, for_dead_letters: bool) -> u64 {
         let is_blocked = !self.dead_letters
             || !state.dead_letters.backlogs().is_empty()
-            || !self.transfers.unroutable().is_empty();
+            || self.transfers.blocked() > 0;
         if is_blocked { self.counted_dead_letters(state, for_dead_letters) } else { 0 }
     }
 

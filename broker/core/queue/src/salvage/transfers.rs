@@ -25,7 +25,9 @@ pub fn prepare(state: &mut State, transfer: &Transfer) -> bool {
         }
     }
     transfer.runs.iter().all(|letter| match letter.why {
-        RemovalReason::Moved => state.unsettled.contains(letter.run),
+        RemovalReason::Moved => {
+            state.unsettled.contains(letter.run) || state.dead_letters.is_all_waiting(letter.run)
+        }
         why => state.dead_letters.is_waiting(why, letter.run),
     })
 }

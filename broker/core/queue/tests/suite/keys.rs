@@ -2,7 +2,7 @@
 
 use bellwether_log::{Batch, Enqueue, KeyRecord, KeyWindow, MessageKey, ProducerSequence, Record};
 use bellwether_protocol::deduplication::{
-    DeduplicateBy, Deduplication, KEY_HEADER, Role, Sender, TTL_HEADER,
+    DeduplicateBy, Deduplication, KEY_HEADER, MARKS_HEADER, Marker, Role, Sender, TTL_HEADER,
 };
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::ids::{Offset, QueueId, Seq};
@@ -30,6 +30,8 @@ pub struct Via {
     pub ids: Option<PublishingIds>,
     /// A further header of every message.
     pub header: Option<(&'static str, u64)>,
+    /// The offset of the message with the same key that the publisher holds, and its retries.
+    pub holds: Option<(u64, u8)>,
 }
 
 impl Fixture {
@@ -61,9 +63,15 @@ impl Fixture {
             routing_key: &plain.routing_key,
             time_ms: self.time_ms,
         };
-        let offered =
-            MessageBlock::from_messages(letters.chars().map(|it| message(it, via.header)));
-        let Screened { stored: messages, screening, .. } = self.queue.screen(&submission, &offered);
+        let offered = letters.chars().map(|it| message(it, via.header));
+        let offered = MessageBlock::from_messages(offered.map(|it| rebuilt(it, via.holds)));
+        let Screened { stored: messages, screening, kept, .. } =
+            self.queue.screen(&submission, &offered);
+        if let Some(messages) = kept {
+            let mut record = Enqueue { messages, ..plain.clone() };
+            record.mark_refused();
+            self.append(Record::Enqueue(record));
+        }
         let stored: Vec<u8> = messages.iter().flat_map(|message| message.body).collect();
         let link = via.producer.clone().filter(|name| LinkProducer::of(name).is_some());
         let producer = link.map(|name| ProducerSequence { name, first: Seq(1) });
@@ -89,6 +97,18 @@ fn message(letter: char, header: Option<(&str, u64)>) -> (Option<Bytes>, Bytes) 
     headers.0.extend(header.map(|(name, value)| (name.to_owned(), HeaderValue::UInt(value))));
     let headers = (letter != '-').then(|| headers.encode().unwrap());
     (headers, letter.to_string().into())
+}
+
+/// The message with the mark that a connection adds while it holds a message with the same key.
+fn rebuilt(message: (Option<Bytes>, Bytes), holds: Option<(u64, u8)>) -> (Option<Bytes>, Bytes) {
+    let Some((offset, retries)) = holds else { return message };
+    let marker = Marker::new(QueueId(Default::default()), &Deduplication::default());
+    let mut delivered = MessageBlock::from_messages([message.clone()]);
+    marker.with_recall(false).mark(Offset(offset), &mut delivered);
+    let mut headers = Headers::decode(&delivered.iter().next().unwrap().headers.unwrap()).unwrap();
+    let Some(HeaderValue::Text(mark)) = headers.0.get_mut(MARKS_HEADER) else { unreachable!() };
+    mark.push_str(&format!("!{offset:x}.{retries:x}"));
+    (Some(headers.encode().unwrap()), message.1)
 }
 
 pub fn with_ids(name: u128, entries: &[(u64, u32)]) -> Via {

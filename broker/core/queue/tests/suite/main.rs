@@ -14,6 +14,7 @@ mod forgotten;
 mod groups;
 mod groups_model;
 mod guarantees;
+mod kept;
 mod key_limits;
 mod keys;
 mod lengths;

@@ -489,7 +489,8 @@ impl Channel {
         };
         let current = cx.client.with_deliveries(route, message.headers, settling);
         let waits = self.waits_at_limit(cx);
-        cx.outbound.set_terms(cx.client.admit_bytes(cx.overshoot(), waits, route, &message));
+        let terms = cx.client.admit_bytes(cx.overshoot(), waits, route, &message);
+        cx.outbound.set_terms(terms.with_mandatory(publish.address.mandatory, message.headers));
         let is_silent = self.is_silent(false);
         if is_silent {
             // Earlier acks must not wait for this message.

@@ -87,7 +87,7 @@ impl Connection {
         let waiting = Arc::new(Waiting {
             number,
             has_tag,
-            terms: Terms { waits, delays_acks: false, may_overshoot: waits },
+            terms: Terms { waits, may_overshoot: waits, ..Terms::default() },
             route: Arc::clone(route),
             headers: message.headers.map(Vec::from),
             properties: message.properties,

@@ -259,6 +259,7 @@ impl Connection {
         let Client { service, host, inbox_budget, .. } = &self.client;
         let waits = self.publishing.at_limit == AtLimit::Wait;
         let terms = self.client.admit_bytes(&inbox_budget.overshoot, waits, route, message);
+        let terms = terms.with_mandatory(extras.mandatory, message.headers);
         let mut extras = Extras { terms, ..extras };
         if waits {
             let at_caps = self.publishing.holder_at_caps.get_or_insert_with(|| {

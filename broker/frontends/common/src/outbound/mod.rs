@@ -368,6 +368,7 @@ impl Outbound {
                 ),
                 ids: batch.ids.clone(),
                 is_retry: None,
+                is_mandatory: false,
             };
             if !leaders.send(attempt, batch.refusables.as_ref().map(|it| &it.dropped)) {
                 return lane.back_off(now);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_protocol::deduplication::Sender;
+use bellwether_protocol::delayed_exchange::may_have_delay;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 
 use super::{Outbound, Route};
@@ -17,14 +18,24 @@ pub struct Terms {
     pub delays_acks: bool,
     /// The leader stores it although the virtual host has reached `max-bytes`.
     pub may_overshoot: bool,
+    /// It is mandatory and may be delayed, so that it could lack a route long after its confirm.
+    pub is_kept_without_route: bool,
 }
 
 impl Terms {
+    /// The same terms for a message with these headers, which may be mandatory.
+    #[must_use]
+    pub fn with_mandatory(self, is_mandatory: bool, headers: Option<&[u8]>) -> Terms {
+        Terms { is_kept_without_route: is_mandatory && headers.is_some_and(may_have_delay), ..self }
+    }
+
     pub(super) fn add_to(
         self,
         cannot_wait: bool,
         sender: Option<Arc<Sender>>,
     ) -> Option<Arc<Sender>> {
+        let sender =
+            if self.is_kept_without_route { Some(Sender::mandatory(sender)) } else { sender };
         if !self.may_overshoot {
             return sender;
         }

@@ -437,6 +437,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         for attempt in &mut self.publishing.dispatches {
             attempt.sender =
                 sender_of(attempt, &self.publisher, &self.admission, &self.service.catalog);
+            if attempt.is_mandatory && self.service.catalog.is_delay_queue(attempt.queue) {
+                attempt.sender = Some(Sender::mandatory(attempt.sender.take()));
+            }
             if let Some(host) = self.service.metrics.limits.full_host(&self.host)
                 && self.overshoot.allows_publish(&host)
             {

@@ -40,10 +40,10 @@ impl ReplicatedLog {
     }
 
     /// Whether dead letters are waiting, including uncommitted ones that the last consumer rejected
-    /// as it left.
+    /// as it left. Kept messages do not count.
     pub fn has_pending_dead_letters(&self) -> bool {
         let end = self.term.as_ref().map(|term| term.dead_letters_end);
-        self.machine.has_dead_letters() || Some(self.machine.applied()) < end
+        self.machine.pending_dead_letters() > 0 || Some(self.machine.applied()) < end
     }
 
     fn append_batch(&mut self, ctx: &mut ShardContext, record: &Record) -> Offset {

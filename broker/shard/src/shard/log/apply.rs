@@ -68,7 +68,9 @@ impl ReplicatedLog {
         let record = batch.record().map_err(|error| error.to_string())?;
         let transferred = self.machine.dead_lettered();
         let may_refuse = self.definition.behavior.dead_letters_refused;
-        let refused = if may_refuse { self.machine.refused_in(&record) } else { 0 };
+        // A deduplicating queue also stores its kept retries as refused.
+        let stores_refused = may_refuse || self.definition.behavior.deduplication.is_some();
+        let refused = if stores_refused { self.machine.refused_in(&record) } else { 0 };
         let mut effects = Vec::new();
         self.machine
             .apply(batch.base(), &record, &mut effects)
@@ -77,7 +79,9 @@ impl ReplicatedLog {
         if let Some(why) = Removal::of(&record) {
             let removed: u64 = effects.iter().map(removed_messages).sum();
             self.note_removed(ctx, why, removed - refused);
-            self.note_removed(ctx, Removal::LengthLimit, refused);
+            if may_refuse {
+                self.note_removed(ctx, Removal::LengthLimit, refused);
+            }
         }
         let transferred = self.machine.dead_lettered() - transferred;
         // Records replayed before serving were counted when they first committed.

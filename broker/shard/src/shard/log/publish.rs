@@ -275,7 +275,7 @@ impl ReplicatedLog {
         error.code == ErrorCode::QueueFull
             && publish.producer.as_ref().is_some_and(ProducerName::is_of_dead_letters)
             && self.definition.behavior.dead_letters_refused
-            && self.machine.counts().dead_letters_waiting < DEAD_LETTERS_MAX
+            && self.machine.pending_dead_letters() < DEAD_LETTERS_MAX
     }
 
     /// Confirms a publish, and those that `joined` its record, once the log is committed to `end`.

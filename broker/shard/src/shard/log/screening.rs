@@ -120,7 +120,9 @@ impl ReplicatedLog {
     /// What marks the messages that are read from this queue, if it deduplicates.
     pub fn marker(&self, ctx: &ShardContext) -> Option<Marker> {
         let marker = Marker::new(self.id, self.definition.behavior.deduplication.as_ref()?);
-        Some(marker.with_recall(ctx.recalls_header_keys))
+        // Nobody holds the messages of a stream or an exchange.
+        let tracks_holders = ctx.brokers.is_finalized && self.machine.key_window().follows_messages;
+        Some(marker.with_recall(ctx.recalls_header_keys).with_tracking(tracks_holders))
     }
 
     pub(super) fn needs_screening(&self, publish: &QueuePublish) -> bool {
@@ -218,7 +220,11 @@ impl ReplicatedLog {
         time_ms: u64,
     ) -> Offset {
         let submission = submission(&self.definition, publish, time_ms);
-        let Screened { stored, screening, is_new } = self.machine.screen(&submission, messages);
+        let Screened { stored, screening, is_new, kept } =
+            self.machine.screen(&submission, messages);
+        if let Some(kept) = kept {
+            self.append_kept_retries(ctx, publish, kept);
+        }
         if publish.wants_duplicates() {
             report_duplicates(publish, publish.first.0 + u64::from(skip), &is_new);
         }
@@ -233,6 +239,19 @@ impl ReplicatedLog {
         }
         self.add_origin(publish, &mut enqueue);
         self.append_enqueue(ctx, enqueue)
+    }
+
+    /// The record takes no sequence numbers and precedes the one that does. A failover between the
+    /// two can therefore repeat a kept retry, but not lose it (G26).
+    fn append_kept_retries(
+        &mut self,
+        ctx: &mut ShardContext,
+        publish: &QueuePublish,
+        messages: MessageBlock,
+    ) {
+        let mut enqueue = Enqueue { producer: None, ..self.record_of(ctx, publish, 0, messages) };
+        enqueue.mark_refused();
+        self.append_enqueue(ctx, enqueue);
     }
 }
 

@@ -455,6 +455,9 @@ impl Stream {
                     Err(error) => send_reply(reply, Err(error)),
                 }
             }
+            BacklogRequest::RedriveKept { .. } => {
+                send_reply(reply, Err(unsupported(log, "it has no dead letters")));
+            }
             BacklogRequest::RemoveMessages { .. } => {
                 send_reply(reply, Err(unsupported(log, "only retention removes its messages")));
             }

@@ -22,8 +22,7 @@ impl World {
         world.serves().await;
         world.publishes(SAVED.count() as usize, 1024);
         world.wait_until_applied().await;
-        let live =
-            LiveBrokers { is_finalized, clock_records: Some(true), ..LiveBrokers::default() };
+        let live = LiveBrokers { is_finalized, is_loaded: true, ..LiveBrokers::default() };
         world.shard.handle_input(ShardInput::Brokers(Arc::new(live)));
         world
     }

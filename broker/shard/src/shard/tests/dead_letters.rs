@@ -328,7 +328,7 @@ async fn amqp_queue_drops_and_counts_unroutable_dead_letters() {
 }
 
 #[tokio::test]
-async fn amqp_queue_drops_an_unroutable_poison_message_only_at_a_limit_that_it_chose() {
+async fn unroutable_poison_message_is_kept_within_bounds_only_at_a_limit_that_the_queue_chose() {
     for is_chosen in [false, true] {
         let mut declaration = AmqpDeclaration::default();
         declaration.arguments.extend(is_chosen.then(|| ("x-delivery-limit".to_owned(), 1.into())));
@@ -344,9 +344,10 @@ async fn amqp_queue_drops_an_unroutable_poison_message_only_at_a_limit_that_it_c
             queue.settle(1, Settlement::Return, 1);
         }
         queue.commit().await;
-        let kept = queue.world.shard.queues[&QUEUE].log().machine().unroutable_count();
-        let dropped = queue.world.shard.context.environment.metrics.dead_letters_dropped.get();
-        assert_eq!((kept, dropped), (u64::from(!is_chosen), u64::from(is_chosen)));
+        let machine = queue.log().machine();
+        let (kept, pending) = (machine.kept_stats().delivery_limit, machine.pending_dead_letters());
+        assert_eq!((kept, pending), (u64::from(is_chosen), u64::from(!is_chosen)));
+        assert_eq!(machine.unroutable_count(), 1);
     }
 }
 

@@ -21,6 +21,7 @@ mod full_disk;
 mod incremental_snapshots;
 mod invalid_peer;
 pub(super) mod isolation;
+mod kept;
 mod keyed;
 mod late_completions;
 mod leader_changes;
@@ -372,6 +373,7 @@ impl World {
                     .then_some(bellwether_protocol::groups::GroupBy::RoutingKey),
                 drops_unroutable: self.amqp.is_some()
                     && !self.has_argument("x-dead-letter-strategy"),
+                keeps_failures: self.amqp.is_some() && !self.has_argument("x-dead-letter-strategy"),
                 replication: self.replication,
                 ..Default::default()
             },

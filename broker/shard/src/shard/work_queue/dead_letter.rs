@@ -6,6 +6,8 @@
 //! leader resumes with the same sequence numbers and targets.
 
 mod backlogs;
+mod fallback;
+mod kept;
 mod reader;
 mod routing;
 mod stalls;
@@ -13,16 +15,20 @@ mod stalls;
 use std::time::{Duration, Instant};
 
 use bellwether_log::{Batch, Record, Transfer};
+use bellwether_protocol::client::BacklogResponse;
+use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_queue::merged;
 
 use self::backlogs::BacklogSender;
+use self::kept::KeptMessages;
 use self::reader::{Reader, bytes_max};
 use self::routing::Routing;
 use self::stalls::Stalls;
 use crate::shard::context::ShardContext;
 use crate::shard::dead_letter_port::{BlockedTarget, Obstacle, TransferResult, Unfinished};
 use crate::shard::log::{Fault, ReplicatedLog};
+use crate::shard::request::Reply;
 use crate::telemetry::memory::Pool;
 
 /// How long a silent target may hold up the current transfer before it gets a backlog.
@@ -53,6 +59,7 @@ pub(super) struct DeadLetters {
     /// Whether the last redeemed ticket was that of `backlogs`.
     is_backlog_read: bool,
     stalls: Stalls,
+    kept: KeptMessages,
 }
 
 impl DeadLetters {
@@ -87,7 +94,7 @@ impl DeadLetters {
             return None;
         }
         let backlog_at = self.backlogs.next_at().filter(|_| !log.is_paused());
-        let due = [self.retry_at, self.routing.next_at(), backlog_at];
+        let due = [self.retry_at, self.routing.next_at(), backlog_at, self.kept.next_at()];
         let earliest = due.into_iter().flatten().min();
         self.paused_until.or(earliest)
     }
@@ -96,13 +103,30 @@ impl DeadLetters {
         self.stalls.blocked(log, now)
     }
 
+    /// Returns up to `max` of the oldest kept messages to the queue.
+    pub fn redrive_kept(
+        &mut self,
+        log: &ReplicatedLog,
+        ctx: &mut ShardContext,
+        max: u64,
+        reply: Reply<BacklogResponse>,
+    ) {
+        self.kept.request_redrive(log, ctx, max, reply);
+    }
+
+    pub fn refuse_redrive(&mut self, error: &ErrorBody) {
+        self.kept.refuse_redrive(error);
+    }
+
     /// Starts or continues the current transfer and the backlogs, if possible.
     pub fn transfer(
         &mut self,
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
     ) -> Result<(), Fault> {
+        self.kept.handle_timers(log, ctx.now);
         if !log.machine().has_dead_letters() {
+            self.kept.advance(log, ctx);
             self.paused_until = None;
             self.retry_at = None;
             self.routing = Routing::default();
@@ -116,6 +140,9 @@ impl DeadLetters {
         self.routing.retry(log, ctx);
         if self.retry_at.is_some_and(|at| at <= ctx.now) {
             self.retry_at = None;
+        }
+        if !self.is_reading() {
+            self.kept.advance(log, ctx);
         }
         if !self.is_reading() && self.retry_at.is_none() {
             self.advance_current(log, ctx)?;
@@ -138,7 +165,6 @@ impl DeadLetters {
                 self.back_off(ctx.now)
             }
             Some(transfer) => self.submit(log, ctx, transfer)?,
-            None if log.definition().dead_letters.exchange.is_none() => {}
             None if self.routing.is_waiting() => {}
             None => {
                 let letters = log.machine().next_dead_letters();

@@ -4,12 +4,16 @@
 use bellwether_log::{Enqueue, MessageAttributes};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::Offset;
+use bellwether_protocol::kept::{KeptNote, with_notes};
 use bellwether_protocol::message::MessageBlock;
 
 use super::options::WorkQueueRules;
 use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;
 use crate::shard::log::{Arrival, PublishRules, ReplicatedLog};
+
+/// Maximum messages of a record that gets notes, which then take about 2 MiB.
+const NOTED_MESSAGES_MAX: u32 = 1 << 16;
 
 pub(super) struct DelayQueueRules;
 
@@ -62,10 +66,23 @@ impl PublishRules for DelayQueueRules {
         mut enqueue: Enqueue,
     ) -> Offset {
         log.add_origin(publish, &mut enqueue);
-        WorkQueueRules.append(log, ctx, publish, enqueue)
+        let is_mandatory = publish.sender.as_ref().is_some_and(|sender| sender.is_mandatory);
+        if !is_mandatory || !log.definition().behavior.keeps_failures || !ctx.brokers.is_finalized {
+            return WorkQueueRules.append(log, ctx, publish, enqueue);
+        }
+        while enqueue.messages.count() > NOTED_MESSAGES_MAX {
+            let front = enqueue.split_to(NOTED_MESSAGES_MAX);
+            WorkQueueRules.append(log, ctx, publish, as_mandatory(front));
+        }
+        WorkQueueRules.append(log, ctx, publish, as_mandatory(enqueue))
     }
 
     fn confirms_after_routing(&self, log: &ReplicatedLog) -> bool {
         log.definition().behavior.is_exchange_cache
     }
+}
+
+/// No publisher waits when a delayed message finds no route, so the queue must keep it.
+fn as_mandatory(enqueue: Enqueue) -> Enqueue {
+    Enqueue { messages: with_notes(&enqueue.messages, |_| KeptNote::Mandatory), ..enqueue }
 }

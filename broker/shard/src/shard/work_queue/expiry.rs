@@ -65,8 +65,11 @@ impl ExpiryTimers {
             return;
         }
         let Some(record) = log.machine().remove_expired() else { return };
-        self.removed_at = Some(ctx.now);
         let dies = matches!(record, Record::DeadLetter { .. });
+        // Without an exchange, such a record has only kept retries. The others follow at once.
+        if !dies || log.definition().dead_letters.exchange.is_some() {
+            self.removed_at = Some(ctx.now);
+        }
         if !dies && ctx.limits_may_be_outdated() {
             return;
         }

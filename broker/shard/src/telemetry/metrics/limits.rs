@@ -2,7 +2,8 @@
 //! storage.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::ops::AddAssign;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
@@ -26,6 +27,43 @@ pub struct LimitSamples {
     full_hosts: ArcSwap<HashMap<VirtualHost, FullHost>>,
     of_links: Mutex<HashMap<VirtualHost, Weak<Overshoot>>>,
     has_full_host: AtomicBool,
+    kept_surpluses: ArcSwap<HashMap<VirtualHost, KeptSurplus>>,
+    measurements: AtomicU64,
+}
+
+/// The bytes of a virtual host's messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HostBytes {
+    /// What `max-bytes` refuses publishes for.
+    pub used: u64,
+    /// The kept messages, which only get the room that the others leave.
+    pub kept: u64,
+}
+
+impl AddAssign for HostBytes {
+    fn add_assign(&mut self, other: HostBytes) {
+        self.used += other.used;
+        self.kept += other.kept;
+    }
+}
+
+/// The kept messages for which a virtual host has no room.
+#[derive(Clone, Copy, Debug)]
+pub struct KeptSurplus {
+    /// Differs for each measurement.
+    pub measurement: u64,
+    bytes: u64,
+    kept_bytes: u64,
+}
+
+impl KeptSurplus {
+    /// The part that falls to a queue which keeps `own_bytes`.
+    #[must_use]
+    pub fn part_of(self, own_bytes: u64) -> u64 {
+        let part =
+            (u128::from(own_bytes) * u128::from(self.bytes)).div_ceil(self.kept_bytes.into());
+        u64::try_from(part).unwrap_or(own_bytes)
+    }
 }
 
 /// An amount of stored messages.
@@ -57,6 +95,21 @@ impl LimitSamples {
             (host, full)
         };
         self.full_hosts.store(Arc::new(hosts.into_iter().map(continued).collect()));
+    }
+
+    /// Takes the bytes and the `max-bytes` of each virtual host that has that limit.
+    pub fn set_kept_surpluses(&self, hosts: impl Iterator<Item = (VirtualHost, HostBytes, u64)>) {
+        let measurement = self.measurements.fetch_add(1, Ordering::Relaxed) + 1;
+        let with_surplus = |(host, HostBytes { used, kept }, max): (_, _, u64)| {
+            let bytes = kept.saturating_sub(max.saturating_sub(used));
+            (bytes > 0).then_some((host, KeptSurplus { measurement, bytes, kept_bytes: kept }))
+        };
+        self.kept_surpluses.store(Arc::new(hosts.filter_map(with_surplus).collect()));
+    }
+
+    #[must_use]
+    pub fn kept_surplus(&self, host: &VirtualHost) -> Option<KeptSurplus> {
+        self.kept_surpluses.load().get(host).copied()
     }
 
     /// A shovel consumes and publishes on two connections, so a virtual host's links share this.

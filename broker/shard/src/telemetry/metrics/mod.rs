@@ -267,7 +267,7 @@ metrics! {
         "Messages that this broker sent to readers of streams and topic logs that it follows.";
     Counter dead_letters_dropped "bellwether_dead_letters_dropped_total"
         "Dead letters from queues declared over AMQP that were dropped because no queue could be \
-         found for them.";
+         found for them, and kept messages that were dropped at one of their bounds.";
     Counter dead_letters_cyclic "bellwether_dead_letters_cyclic_total"
         "Dead letters that were dropped because they would loop forever without reaching a \
          consumer.";

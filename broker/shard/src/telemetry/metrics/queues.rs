@@ -150,6 +150,7 @@ pub struct ShardSample {
     pub delayed: u64,
     pub unsettled: u64,
     pub dead_letters: u64,
+    pub kept: u64,
     pub uncommitted: u64,
     /// Serving queues that currently have no delivery lease.
     pub without_lease: u64,
@@ -168,6 +169,7 @@ impl ShardSample {
         self.delayed += other.delayed;
         self.unsettled += other.unsettled;
         self.dead_letters += other.dead_letters;
+        self.kept += other.kept;
         self.uncommitted += other.uncommitted;
         self.without_lease += other.without_lease;
         self.cursors_fullest = self.cursors_fullest.max(other.cursors_fullest);
@@ -472,6 +474,13 @@ pub const TOTAL_METRICS: &[Column<ShardSample, u64>] = &[
             "Dead letters waiting to be transferred to their destination queues, in all queues led by this broker.",
         ),
         |sample| sample.dead_letters,
+    ),
+    (
+        total_family(
+            "bellwether_kept_messages",
+            "Unroutable dead letters, unroutable delayed messages and rebuilt retries that are kept within bounds, in all queues led by this broker.",
+        ),
+        |sample| sample.kept,
     ),
     (
         total_family(

@@ -2,12 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_coordinator::records::QueueDefinition;
-use bellwether_log::{Batch, RemovalReason, TransferRun};
+use bellwether_log::{Batch, TransferRun};
 use bellwether_protocol::ids::{OffsetRange, QueueId};
+use bellwether_queue::KeptCause;
 
+use super::fallback::Fallback;
 use crate::shard::context::ShardContext;
-use crate::shard::dead_letter_port::{DeadLetterRoute, SourceQueue, extract_messages};
+use crate::shard::dead_letter_port::{
+    DeadLetterRoute, DeadMessages, SourceQueue, extract_messages,
+};
 use crate::shard::log::{Fault, ReplicatedLog};
 use crate::shard::removal_log::Removal;
 
@@ -21,6 +24,8 @@ const ROUTE_QUEUES_MAX: usize = 1_000_000;
 /// each attempt reads them all.
 const REROUTE_DELAY: Duration = Duration::from_secs(1);
 const REROUTE_DELAY_PER_MESSAGE: Duration = Duration::from_micros(100);
+/// The bytes of kept messages that add as much delay as one message does.
+const REROUTE_BYTES_PER_MESSAGE: u64 = 4 * 1024;
 /// How soon a route that is not known yet is looked up again.
 const UNKNOWN_ROUTE_DELAY: Duration = Duration::from_millis(20);
 /// Up to this many unroutable dead letters are routed again as soon as the routes change, so that
@@ -55,7 +60,7 @@ impl Routing {
     pub fn retry(&mut self, log: &mut ReplicatedLog, ctx: &ShardContext) {
         self.waits_until.take_if(|until| *until <= ctx.now);
         let Some(reroute_at) = self.reroute_at else { return };
-        let aside = log.machine().unroutable_count();
+        let aside = reroute_cost(log);
         let has_changed = ctx.environment.dead_letters.routing_version() != self.unroutable_version;
         let is_prompt = has_changed && !self.has_rerouted && aside <= PROMPT_REROUTE_MAX;
         if ctx.now < reroute_at && !is_prompt {
@@ -78,13 +83,14 @@ impl Routing {
         letters: &[TransferRun],
         batches: &[Batch],
     ) -> Result<(), Fault> {
-        let Some(exchange) = log.definition().dead_letters.exchange.clone() else { return Ok(()) };
+        let exchange = log.definition().dead_letters.exchange.clone();
+        let has_exchange = exchange.is_some();
         // The bindings or the dead-letter policy may be outdated (G29).
         if ctx.limits_may_be_outdated() {
             self.waits_until = Some(ctx.now + UNKNOWN_ROUTE_DELAY);
             return Ok(());
         }
-        let source = &SourceQueue::of(log.definition(), exchange);
+        let source = &SourceQueue::of(log.definition(), exchange.unwrap_or_default());
         let keeping_source = &SourceQueue { drops_unroutable: false, ..source.clone() };
         let version = ctx.environment.dead_letters.routing_version();
         // A headers exchange may route by an annotation.
@@ -92,12 +98,24 @@ impl Routing {
         let annotations = log.machine().annotations_in(letters.iter().map(|letter| letter.run));
         annotations.apply_to_batches(&mut batches);
         let dead = extract_messages(letters, &batches).map_err(Fault)?;
+        let split = |dead| Fallback::split(log.definition(), dead);
+        let dead: Vec<_> = dead.into_iter().flat_map(split).collect();
         let (mut routes, mut runs): (Vec<Vec<QueueId>>, Vec<TransferRun>) =
             (Vec::new(), Vec::new());
-        let (mut queues, mut aside) = (0, 0);
-        'dead: for dead in &dead {
+        let (mut queues, mut aside, mut has_skipped) = (0, 0, false);
+        'dead: for (fallback, dead) in &dead {
             let mut first = dead.first;
-            let may_drop = was_asked_for(log.definition(), dead.reason);
+            let is_retry = matches!(fallback, Fallback::Keep(KeptCause::Retry { .. }));
+            if is_retry || !has_exchange {
+                let run = OffsetRange::new(first, first.plus(dead.messages.count().into()));
+                match is_retry {
+                    true => skip(log, ctx, (*fallback, dead), run, &batches),
+                    false => log.machine_mut().postpone_routing(run),
+                }
+                has_skipped = true;
+                continue;
+            }
+            let may_drop = *fallback == Fallback::Drop;
             let sender = if may_drop { source } else { keeping_source };
             for (count, route) in ctx.environment.dead_letters.routes(sender, dead) {
                 let run = OffsetRange::new(first, first.plus(u64::from(count)));
@@ -118,7 +136,7 @@ impl Routing {
                     | DeadLetterRoute::Dropped
                     | DeadLetterRoute::Unroutable => {
                         aside += run.count();
-                        log.machine_mut().mark_unroutable(run);
+                        skip(log, ctx, (*fallback, dead), run, &batches);
                         continue;
                     }
                 };
@@ -150,7 +168,7 @@ impl Routing {
             let record = log.transfer_record(ctx, routes, runs);
             log.append(ctx, &record);
             self.has_rerouted = false;
-        } else if aside > 0 {
+        } else if aside > 0 || has_skipped {
             // Routable dead letters may follow these.
             ctx.touch(log.id());
             ctx.has_more_work = true;
@@ -169,7 +187,7 @@ impl Routing {
         // Keep the oldest version: dead letters set aside earlier may be routable by now.
         if self.reroute_at.is_none() {
             self.unroutable_version = version;
-            self.reroute_at = Some(ctx.now + reroute_delay(aside));
+            self.reroute_at = Some(ctx.now + reroute_delay(reroute_cost(log)));
         }
         if ctx.dead_letter_warning.record(ctx.now).is_some() {
             tracing::warn!(
@@ -181,12 +199,31 @@ impl Routing {
     }
 }
 
-/// Whether the declaration or the policy chose this reason for dead-lettering. The default
-/// delivery limit is nobody's choice, so it must not destroy a message.
-fn was_asked_for(definition: &QueueDefinition, why: RemovalReason) -> bool {
-    let QueueDefinition { limits, default_delivery_limit, .. } = definition;
-    let has_own_limit = limits.delivery_limit.is_some_and(|n| n > 0) && !default_delivery_limit;
-    why != RemovalReason::Undeliverable || has_own_limit
+/// Leaves `run`, which is a part of `dead`, in the queue.
+fn skip(
+    log: &mut ReplicatedLog,
+    ctx: &ShardContext,
+    (fallback, dead): (Fallback, &DeadMessages),
+    run: OffsetRange,
+    batches: &[Batch],
+) {
+    let Fallback::Keep(cause) = fallback else { return log.machine_mut().mark_unroutable(run) };
+    let now_ms = log.led_for_ms(ctx.now);
+    // The journal takes the messages of a batch as equal in size, and a tenant's bytes must be able
+    // to leave all of that out.
+    let batch = &batches[batches.partition_point(|batch| batch.end() <= run.first)];
+    let share = batch.bytes().len().div_ceil(batch.count() as usize);
+    let messages = dead.messages.slice((run.first.0 - dead.first.0) as u32, run.count() as u32);
+    for (index, message) in (0..).zip(messages.iter()) {
+        let bytes = message.size().max(share) as u64;
+        log.machine_mut().keep(run.first.plus(index), cause, bytes, now_ms);
+    }
+}
+
+/// The work of routing the unroutable dead letters again, as a number of small messages.
+fn reroute_cost(log: &ReplicatedLog) -> u64 {
+    let machine = log.machine();
+    machine.unroutable_count().max(machine.kept_stats().bytes / REROUTE_BYTES_PER_MESSAGE)
 }
 
 fn reroute_delay(aside: u64) -> Duration {

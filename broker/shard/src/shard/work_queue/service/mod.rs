@@ -61,6 +61,10 @@ impl Service for WorkQueue {
             self.usage.declared(ctx.now);
         }
         log.machine_mut().start_leading(epoch, options);
+        let behavior = &log.definition().behavior;
+        if behavior.keeps_failures || behavior.deduplication.is_some() {
+            log.machine_mut().presume_kept();
+        }
         if let Some(start) = log.forced_epoch_start(ctx) {
             log.machine_mut().mark_held_back(start);
         }
@@ -362,6 +366,7 @@ impl WorkQueue {
 
     fn refuse_held(&mut self, queue: &QueueName, error: &ErrorBody) {
         self.barriers.fail(error);
+        self.dead_letters.refuse_redrive(error);
         self.held_attaches.refuse(error);
         self.held_settles.refuse(&self.consumers, queue);
     }

@@ -16,6 +16,7 @@ use crate::shard::input::{Closing, ConsumerKey, ConsumerSettle};
 use crate::shard::log::{Fault, ReplicatedLog, Waiter};
 use crate::shard::request::{Reply, Request, send_reply};
 use crate::shard::work_queue::consumers::Departure;
+use crate::shard::work_queue::dead_letter::DeadLetters;
 use crate::shard::work_queue::held_settles::handover_error;
 use crate::shard::work_queue::requeue::{append_outcomes, requeue_time_ms, without_removal};
 use crate::shard::work_queue::{chosen, groups, schedule};
@@ -56,7 +57,9 @@ impl WorkQueue {
                 self.dead_letters.on_transfer_finished(log, ctx, result);
             }
             Request::Purge(reply) => purge(log, ctx, reply),
-            Request::Backlog(request, reply) => answer_backlog(log, ctx, *request, reply),
+            Request::Backlog(request, reply) => {
+                answer_backlog(log, ctx, &mut self.dead_letters, *request, reply);
+            }
             Request::Backup(input) => {
                 let is_quiet = matches!(input.step, BackupStep::Pause(_))
                     && self.consumers.drain_links(log, ctx.now)
@@ -262,6 +265,7 @@ fn not_a_stream(log: &ReplicatedLog) -> ErrorBody {
 fn answer_backlog(
     log: &mut ReplicatedLog,
     ctx: &mut ShardContext,
+    dead_letters: &mut DeadLetters,
     request: BacklogRequest,
     reply: Reply<BacklogResponse>,
 ) {
@@ -274,6 +278,9 @@ fn answer_backlog(
         }
         BacklogRequest::RemoveMessages { basis, ranges, dry_run, .. } => {
             return chosen::remove(log, ctx, (basis, &ranges), dry_run, reply);
+        }
+        BacklogRequest::RedriveKept { max, .. } => {
+            return dead_letters.redrive_kept(log, ctx, max, reply);
         }
         BacklogRequest::ListScheduled { limit: 1.., .. }
         | BacklogRequest::DescribeGroups { .. }

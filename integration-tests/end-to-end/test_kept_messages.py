@@ -1,0 +1,143 @@
+"""The messages that a queue keeps instead of dropping them, and retries that lack their mark."""
+
+import unittest
+
+import pika
+from backup_setup import BackupTest
+from harness import eventually
+
+KEY = "x-deduplication-header"
+NOTE = "x-bellwether-kept"
+REBUILT_RETRIES_MAX = 20
+
+
+class KeptTest(BackupTest):
+    def get(self, queue):
+        def attempt():
+            got = self.channel.basic_get(queue)
+            return got if got[0] else None
+
+        return eventually("a message arrives", attempt)
+
+    def reject(self, queue, *bodies):
+        for body in bodies:
+            self.publish("", queue, body)
+            self.channel.basic_reject(self.get(queue)[0].delivery_tag, requeue=False)
+
+    def wait_for_kept(self, queue, **causes):
+        def kept():
+            return self.http.get(f"/api/queues/{self.vhost}/{queue}").json().get("kept", {"messages": 0})
+
+        eventually(f"{queue} keeps {causes}", lambda: causes.items() <= kept().items())
+
+
+class DeadLetters(KeptTest):
+    def test_rejected_jobs_reach_a_late_queue_and_expired_ones_do_not(self):
+        self.declare("jobs", dead_letter_exchange="failures")
+        self.publish("", "jobs", "stale", expiration="1")
+        self.wait_for("jobs", dropped=1)
+        self.reject("jobs", 1, 2)
+        self.wait_for_kept("jobs", rejected=2)
+        self.assertIn("keeps 2 messages that consumers rejected", str(self.cli("queue explain jobs")))
+        self.cli("cluster status --check")
+        self.channel.exchange_declare("failures", "fanout")
+        self.declare("failed", "failures")
+        self.assertEqual(self.bodies("failed", 2), ["1", "2"])
+        self.wait_for_kept("jobs", messages=0)
+
+    def test_at_most_once_drops_them(self):
+        for kind in ("classic", "quorum"):
+            self.declare(kind, queue_type=kind, dead_letter_exchange="none", dead_letter_strategy="at-most-once")
+            self.reject(kind, 1)
+            self.wait_for(kind, dropped=1, dead_letters_waiting=0)
+
+    def test_they_fill_no_queue_and_a_redrive_returns_them_as_they_were(self):
+        full = {"max_length": 2, "overflow": "reject-publish"}
+        self.declare("jobs", dead_letter_exchange="none", dead_letter_routing_key="other", **full)
+        for number in range(3):
+            self.reject("jobs", number)
+            self.wait_for_kept("jobs", rejected=number + 1)
+        self.assertIn("is full", self.attempt("queue redrive jobs").stderr)
+        got = [(method.exchange, method.routing_key, body) for method, _, body in self.receive("jobs", 2)]
+        self.assertEqual(got, [("", "jobs", "0"), ("", "jobs", "1")])
+        self.wait_for("jobs", delivered=0, dead_letters_waiting=1)
+        report = self.expect(200, self.http.post(f"/api/bellwether/queues/{self.vhost}/jobs/redrive", {}))
+        self.assertEqual(report["moved"], {"jobs": 1})
+        self.assertEqual(self.bodies("jobs", 1), ["2"])
+
+    def test_they_delay_no_expiry_and_only_the_cli_counts_them_in_a_deletion(self):
+        self.declare("expiring", dead_letter_exchange="none", expires=2_000)
+        self.declare("jobs", dead_letter_exchange="none")
+        for queue in ("expiring", "jobs"):
+            self.reject(queue, 1)
+        self.wait_for_kept("jobs", rejected=1)
+        self.assertIn("is not deleted", self.attempt("queue delete jobs --if-empty").stderr)
+        self.channel.queue_delete("jobs", if_empty=True)
+        eventually("both are gone", lambda: not self.http.get(f"/api/queues/{self.vhost}").json())
+
+    def test_they_give_way_at_a_tenants_limit_oldest_first(self):
+        self.expect(204, self.http.put(f"/api/vhost-limits/{self.vhost}/max-bytes", {"value": 100_000}))
+        self.declare("jobs", dead_letter_exchange="none")
+        self.reject("jobs", *(f"{number:<10000}" for number in range(30)))
+        eventually("most are dropped", lambda: self.counts("jobs")["dropped"] >= 20)
+        self.cli("queue redrive jobs")
+        numbers = [int(body) for body in self.bodies("jobs", self.counts("jobs")["ready"])]
+        self.assertGreater(len(numbers), 0)
+        self.assertEqual(numbers, list(range(30 - len(numbers), 30)))
+
+
+class DelayedMessages(KeptTest):
+    def test_only_a_mandatory_message_waits_for_a_route(self):
+        self.channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+        delayed = pika.BasicProperties(headers={"x-delay": 10})
+        self.channel.basic_publish("later", "", "optional", delayed)
+        self.channel.basic_publish("later", "", "amqp", delayed, mandatory=True)
+        self.wait_for("amq.bellwether.delayed.later", dropped=1)
+        self.wait_for_kept("amq.bellwether.delayed.later", delayed=1)
+        self.round_trip()
+        self.wait_for_kept("amq.bellwether.delayed.later", delayed=1)
+        self.declare("reminders", "later")
+        [(_, properties, body)] = self.receive("reminders", 1)
+        self.assertEqual((properties.headers, body), ({"x-delay": -10}, "amqp"))
+
+    def test_a_native_mandatory_message_is_kept_too(self):
+        self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        self.cli("publish --exchange later --mandatory --header x-delay=10 job")
+        self.wait_for_kept("amq.bellwether.delayed.later", delayed=1)
+
+
+class RebuiltRetries(KeptTest):
+    def retry(self, *attempts):
+        """Takes the job, publishes these copies without its headers, and acks it."""
+        method, _, body = self.get("jobs")
+        self.publish("", "jobs", *attempts, headers={KEY: "a"})
+        self.channel.basic_ack(method.delivery_tag)
+        return body.decode()
+
+    def test_one_copy_per_original_is_stored_up_to_the_limit(self):
+        self.declare("jobs", message_deduplication=True)
+        self.publish("", "jobs", 0, headers={KEY: "a"})
+        for attempt in range(REBUILT_RETRIES_MAX + 1):
+            self.assertEqual(self.retry(attempt + 1, attempt + 1), str(attempt))
+        self.wait_for("jobs", ready=0, delivered=0, dead_letters_waiting=1)
+        self.wait_for_kept("jobs", retries=1)
+        self.assertEqual(self.cli("queue redrive jobs")["moved"], {"jobs": 1})
+        self.assertEqual(self.retry("again"), str(REBUILT_RETRIES_MAX + 1))
+        self.assertEqual(self.bodies("jobs", 1), ["again"])
+
+    def test_with_a_window_the_newest_copy_is_kept_and_is_no_dead_letter(self):
+        self.declare("failed", "amq.fanout")
+        self.declare("jobs", message_deduplication=True, cache_ttl=3_600_000, dead_letter_exchange="amq.fanout")
+        self.publish("", "jobs", 0, headers={KEY: "a"})
+        self.retry(1, 2, 3)
+        self.wait_for("jobs", ready=0, delivered=0, dropped=2, dead_letters_waiting=1)
+        self.round_trip()
+        self.wait_for_kept("jobs", retries=1)
+        self.cli("queue redrive jobs")
+        [(_, properties, body)] = self.receive("jobs", 1)
+        self.assertEqual((body, NOTE in properties.headers), ("3", False))
+        self.assertEqual(self.counts("failed")["enqueued"], 0)
+
+
+if __name__ == "__main__":
+    unittest.main()
