@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_protocol::error::ErrorCode;
 
-const DOCUMENT: &str = include_str!("../../../docs/reference/protocol.md");
+const DOCUMENT: &str = concat!(
+    include_str!("../../../docs/reference/protocol.md"),
+    include_str!("../../../docs/reference/protocol-extensions.md"),
+    include_str!("../../../docs/internals/peer-protocol.md"),
+);
 const GOLDEN: &str = include_str!("../golden.txt");
 
 fn vectors(text: &str) -> BTreeMap<&str, &str> {
