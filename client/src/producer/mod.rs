@@ -230,7 +230,7 @@ impl ProducerBuilder {
 /// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {
 /// let producer = client.producer().to_queue("orders").start().await?;
 /// let receipt = producer.send("42 apples").await?; // waits only while the window is full
-/// receipt.await?; // confirmed: on the disks of a majority
+/// receipt.await?; // confirmed: on the disk of every in-sync replica
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
