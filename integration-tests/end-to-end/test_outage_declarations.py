@@ -3,6 +3,7 @@
 import json
 import subprocess
 
+import pika
 from harness import TIMEOUT_SECONDS, binary, eventually
 from queue_setup import QueueTest
 from server import Server, coordinator_flag
@@ -23,6 +24,9 @@ class OneOfThree(QueueTest):
     def cli(self, command):
         return json.loads(self.cluster.cli(*command.split(), "--json"))
 
+    def explain(self, queue):
+        return self.expect(200, self.http.get(f"/api/bellwether/queues/%2F/{queue}/explain"))
+
     def is_confirmed(self, queue, body):
         command = [binary(), "publish", "--queue", queue, body, "--timeout=2s"]
         command += ["--connect", self.cluster.broker(1).address]
@@ -34,6 +38,7 @@ class OneOfThree(QueueTest):
         self.assertEqual((declared["replicas"], declared["min_isr"]), ([1], 2))
         self.assertIn("confirms nothing", declared["warning"])
         self.assertFalse(self.is_confirmed("orders", "early"))
+        self.assertIn("Start the brokers that are down", json.dumps(self.explain("orders")))
 
         self.others[0].restart()
         eventually("the queue confirms", lambda: self.is_confirmed("orders", "late"))
@@ -42,10 +47,24 @@ class OneOfThree(QueueTest):
 
     def test_a_forced_recovery_lets_the_queue_go_on_alone(self):
         self.cli("queue declare urgent")
-        self.cluster.cli("recover", "urgent", "--force")
+        self.cluster.cli("recover", "urgent", "--force", "--yes")
         eventually("the queue confirms", lambda: self.is_confirmed("urgent", "job"))
 
     def test_a_queue_with_one_replica_confirms(self):
         self.cli("queue declare scratch --replicas 1")
         self.publish("scratch", "job")
         self.assertEqual(self.bodies("scratch"), ["job"])
+
+    def test_amqp_declares_binds_and_deletes_and_its_exclusive_queues_confirm(self):
+        parameters = pika.URLParameters(self.cluster.broker(1).amqp_url)
+        channel = self.enterContext(pika.BlockingConnection(parameters)).channel()
+        channel.confirm_delivery()
+        for _ in "new", "existing":
+            channel.queue_declare("events", durable=True)
+        channel.queue_bind("events", "amq.fanout")
+        self.assertEqual(self.cli("queue describe events")["min_isr"], 2)
+        channel.queue_delete("events")
+
+        own = channel.queue_declare("", exclusive=True).method.queue
+        channel.basic_publish("", own, b"reply", mandatory=True)
+        self.assertEqual(channel.basic_get(own, auto_ack=True)[2], b"reply")

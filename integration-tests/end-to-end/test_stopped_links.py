@@ -22,7 +22,7 @@ class StoppedLinksTest(QueueTest):
             original.cli("link", "shovel", "far", remote, "--from-queue=outbox", "--to-queue=orders")
             original.cli("link", "shovel", "near", "--from-queue=a", "--to-queue=b")
             original.cli("queue", "declare", "shared", "--vhost=site")
-            original.cli("link", "upstream", "west", remote, "--vhost=site")
+            original.cli("link", "upstream", "west", f"{remote}/%2F", "--vhost=site")
             original.cli("link", "federate", "all", "shared", "--apply-to=queues", "--vhost=site")
             eventually("the links run", lambda: set(states(original).values()) == {"running"})
             original.cli("backup", "--all", cls.backup)
@@ -72,6 +72,22 @@ class Commands(StoppedLinksTest):
         self.cluster.cli("link", "delete", "--all-stopped")
         self.assertEqual(self.check().returncode, 0)
         self.assertEqual(states(self.cluster), {"near": "running"})
+
+    def test_a_deleted_shovel_leaves_no_queue_behind_its_local_exchange(self):
+        backup = str(self.cluster.path / "outbound")
+        original = Cluster(brokers=1)
+        try:
+            remote = f"--to={self.partner.broker(1).amqp_url}"
+            original.cli("link", "shovel", "out", "--from-exchange=amq.fanout", remote, "--to-queue=in")
+            eventually("the link runs", lambda: states(original) == {"out": "running"})
+            original.cli("backup", "--all", backup)
+        finally:
+            original.close()
+        self.cluster.cli("restore", "--all", backup)
+        self.wait_for_states(out="stopped")
+        self.assertEqual(len(self.expect(200, self.http.get("/api/queues"))), 1)
+        self.cluster.cli("link", "delete", "--all-stopped")
+        eventually("the backlog is gone", lambda: not self.expect(200, self.http.get("/api/queues")))
 
     def test_definitions_are_restored_stopped_and_a_backup_keeps_that(self):
         self.cluster.cli("restore", f"{self.backup}/0.json")

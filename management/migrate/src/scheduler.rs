@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::job::{Context, Job, Options, StaleConsumer};
 use crate::plan::Plan;
 use crate::progress::{Progress, QueueState};
-use crate::source::{CONNECTION_NAME, Connection, Emptiness, Source};
+use crate::source::{CONNECTION_NAME, Connection, Emptiness, Source, SourceCounts, SourceError};
 use crate::stream::{Carried, carry_over, copy_turn};
 use crate::target::{NativeTarget, Problem, Room, Target};
 use crate::transfer::{NOT_DELIVERING, Observed, STALL_WARNING, Transfer};
@@ -220,14 +220,11 @@ async fn prepare<T: Target>(
         counts => counts?,
     };
     job.progress(context).waiting = counts.messages;
-    // Its unacked messages come before the ready ones, and are missing from the count.
-    let lingers =
-        |stale: StaleConsumer| counts.consumers > stale.others && Instant::now() < stale.gone_by;
-    if job.stale_consumer.is_some_and(lingers) {
-        let why = "the source still has the consumer of a broken connection";
-        return Err(Problem::Transient(why.to_owned()));
+    check_stale_consumer(job, counts)?;
+    // A false count has neither messages nor consumers.
+    if counts.messages > 0 || counts.consumers > 0 {
+        job.stale_consumer = None;
     }
-    job.stale_consumer = None;
     // Its device is still connected to the source, and would not get what is moved.
     if job.queue.session.is_some() && counts.consumers > 0 {
         return match context.options.follow {
@@ -254,6 +251,18 @@ async fn prepare<T: Target>(
     Ok(Some(Start { bytes_max, room, other_consumers: counts.consumers, checked }))
 }
 
+/// Fails while the source has the consumer of a broken connection. Its unacked messages come before
+/// the ready ones, and are missing from the count.
+fn check_stale_consumer<T>(job: &Job<'_, T>, counts: SourceCounts) -> Result<(), Problem> {
+    let lingers =
+        |stale: StaleConsumer| counts.consumers > stale.others && Instant::now() < stale.gone_by;
+    if job.stale_consumer.is_some_and(lingers) {
+        let why = "the source still has the consumer of a broken connection";
+        return Err(Problem::Transient(why.to_owned()));
+    }
+    Ok(())
+}
+
 /// Checks a count of 0, on which the exit code rests, and readies the job for what it finds.
 async fn check_empty<T>(
     context: &Context<'_>,
@@ -262,15 +271,30 @@ async fn check_empty<T>(
 ) -> Result<Emptiness, Problem> {
     connection.body_bytes_max = MESSAGE_BYTES_MAX;
     let limit = context.options.stall_timeout.max(STALL_WARNING);
-    let found = match timeout(limit, connection.check_empty(job.queue.source.as_str())).await {
-        Ok(Ok(found)) => found,
+    let (queue, may_be_held) = (job.queue.source.as_str(), job.stale_consumer.is_some());
+    let check = async {
+        let found = connection.check_empty(queue).await?;
+        // A false count has also hidden the consumer of a broken connection.
+        let recount = if may_be_held { Some(connection.counts(queue).await?) } else { None };
+        Ok::<_, SourceError>((found, recount))
+    };
+    let (found, recount) = match timeout(limit, check).await {
+        Ok(Ok(answers)) => answers,
         Ok(Err(error)) if job.queue.session.is_some() && error.is_missing_queue() => {
-            Emptiness::Empty
+            (Emptiness::Empty, None)
         }
         Ok(Err(error)) if error.is_transient() => return Err(unconfirmed_count(job, error)),
         Ok(Err(error)) => return Err(error.into()),
         Err(_elapsed) => return Err(unconfirmed_count(job, "it does not answer a basic.get")),
     };
+    if let Some(counts) = recount {
+        check_stale_consumer(job, counts)?;
+        job.stale_consumer = None;
+        if counts.messages > 0 && matches!(found, Emptiness::Empty) {
+            let why = "the source has requeued the messages of a broken connection";
+            return Err(Problem::Transient(why.to_owned()));
+        }
+    }
     match found {
         Emptiness::Empty => {}
         Emptiness::NotEmpty(_) => job.progress(context).waiting = 1,

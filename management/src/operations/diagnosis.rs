@@ -715,12 +715,20 @@ fn min_isr_advice(facts: &Facts, leader: BrokerId) -> Vec<String> {
         .map(|member| member.broker)
         .collect();
     let name = &condition.queue.name;
-    vec![
+    let lacks_replicas = condition.queue.replicas.len() < usize::from(condition.queue.min_isr);
+    let start = if lacks_replicas {
+        "Start the brokers that are down. The queue has \
+         fewer replicas than min-isr, and gets the missing ones on the brokers that return."
+            .to_owned()
+    } else {
         format!(
             "Start {} again. Any broker in the replica set with a working disk will do: it \
              catches up from broker {leader} and replaces a lost member.",
             brokers(&away)
-        ),
+        )
+    };
+    vec![
+        start,
         format!(
             "If too few brokers remain, `bellwether recover {}` lets the queue continue with the \
              remaining replicas.",

@@ -38,6 +38,8 @@ pub(super) struct Planned {
     pub row: LinkStats,
     /// What to run, or why it may not run.
     pub link: Parsed<Link>,
+    /// A stopped link whose source is in this cluster, where the restore has recreated its backlog.
+    pub stopped_local: Option<Box<Link>>,
     pub owner: Option<String>,
     pub is_confined: bool,
     pub revision: u64,
@@ -185,14 +187,18 @@ fn planned(
         row.source.uri = first(&link.source);
         row.target.uri = first(targets(link));
     }
-    // A link that may not run never connects, not even to clean up after its deletion.
+    let mut stopped_local = None;
     if stored.terms.is_stopped {
         (row.is_stopped, row.state) = (true, LinkState::Down);
-        link = Err(STOPPED.to_owned());
+        let stopped = std::mem::replace(&mut link, Err(STOPPED.to_owned()));
+        // It never connects to another broker, not even to clean up after its deletion.
+        let has_local_source = |link: &Link| link.source.iter().all(|uri| uri.address().is_none());
+        stopped_local = stopped.ok().filter(has_local_source).map(Box::new);
     }
     Planned {
         row,
         link,
+        stopped_local,
         owner: stored.owner.clone(),
         is_confined: stored.terms.is_confined,
         revision: stored.revision,

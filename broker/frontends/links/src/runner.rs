@@ -126,7 +126,12 @@ impl Shared {
             Ok(link) => link,
             Err(reason) => {
                 warn!(reason, "a link may not run");
-                return self.stop.cancelled().await;
+                self.stop.cancelled().await;
+                let clean_up = *self.clean_up.lock();
+                if let Some((link, backlog)) = self.planned.stopped_local.as_ref().zip(clean_up) {
+                    bellwether_shovel::clean_up(link, &host, backlog).await;
+                }
+                return;
             }
         };
         for uri in plan::uris(link) {

@@ -126,7 +126,7 @@ async fn check_quotas(client: &Client, checks: &Checks, plan: &Plan) -> Result<(
     Err(Failure::NotDone(format!("{}\n{advice}", bulleted(intro, &exceeded))))
 }
 
-/// Says so if queues will start below their `min_isr`, as they do when declared without one.
+/// Says so if queues will start with fewer replicas than their `min_isr`.
 async fn remark_on_too_few_brokers(client: &Client, plan: &mut Plan) -> Result<(), Failure> {
     let brokers = client.cluster_status().await?.brokers;
     let brokers = brokers.iter().filter(|broker| broker.drain != Some(Drain::Copies)).count();
@@ -135,7 +135,8 @@ async fn remark_on_too_few_brokers(client: &Client, plan: &mut Plan) -> Result<(
     if below > 0 {
         plan.remarks.push(format!(
             "warning: {below} of the queues have a min_isr above the number of available brokers \
-             ({brokers}), and confirm with fewer replicas until more brokers join"
+             ({brokers}). They wait for any of the cluster's brokers that are down, and otherwise \
+             confirm with fewer replicas until more brokers join"
         ));
     }
     Ok(())

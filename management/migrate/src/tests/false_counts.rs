@@ -62,3 +62,24 @@ async fn a_queue_that_refuses_gets_is_empty_if_its_count_includes_the_consumer()
         }
     }
 }
+
+#[tokio::test]
+async fn a_false_count_does_not_hide_the_consumer_of_a_broken_connection() {
+    let rig = Rig::new(&["q"]).await;
+    let script = async {
+        let mut broken = rig.accept(1, 0).await;
+        broken.until("basic.consume").await;
+        drop(broken);
+
+        let mut source = rig.accept_check().await;
+        source.counts = (0, 1);
+        source.send(&Method::BasicGetEmpty).await;
+        source.until_closed().await;
+
+        let mut source = rig.deliver(&[b"a"], true).await;
+        assert_eq!(rig.confirm().await, "a");
+        source.until_closed().await;
+    };
+    let result = rig.run(script).await;
+    assert_eq!((result.moved, result.state), (1, QueueState::Done));
+}
