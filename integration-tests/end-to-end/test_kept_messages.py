@@ -26,7 +26,7 @@ class KeptTest(BackupTest):
 
     def wait_for_kept(self, queue, **causes):
         def kept():
-            return self.http.get(f"/api/queues/{self.vhost}/{queue}").json().get("kept", {"messages": 0})
+            return self.http.get(f"/api/queues/{self.vhost}/{queue}").json.get("kept", {"messages": 0})
 
         eventually(f"{queue} keeps {causes}", lambda: causes.items() <= kept().items())
 
@@ -39,7 +39,6 @@ class DeadLetters(KeptTest):
         self.reject("jobs", 1, 2)
         self.wait_for_kept("jobs", rejected=2)
         self.assertIn("keeps 2 messages that consumers rejected", str(self.cli("queue explain jobs")))
-        self.cli("cluster status --check")
         self.channel.exchange_declare("failures", "fanout")
         self.declare("failed", "failures")
         self.assertEqual(self.bodies("failed", 2), ["1", "2"])
@@ -73,7 +72,7 @@ class DeadLetters(KeptTest):
         self.wait_for_kept("jobs", rejected=1)
         self.assertIn("is not deleted", self.attempt("queue delete jobs --if-empty").stderr)
         self.channel.queue_delete("jobs", if_empty=True)
-        eventually("both are gone", lambda: not self.http.get(f"/api/queues/{self.vhost}").json())
+        eventually("both are gone", lambda: not self.http.get(f"/api/queues/{self.vhost}").json)
 
     def test_they_give_way_at_a_tenants_limit_oldest_first(self):
         self.expect(204, self.http.put(f"/api/vhost-limits/{self.vhost}/max-bytes", {"value": 100_000}))
@@ -84,6 +83,34 @@ class DeadLetters(KeptTest):
         numbers = [int(body) for body in self.bodies("jobs", self.counts("jobs")["ready"])]
         self.assertGreater(len(numbers), 0)
         self.assertEqual(numbers, list(range(30 - len(numbers), 30)))
+
+
+class Failover(KeptTest):
+    brokers = 3
+
+    def test_they_stay_harmless_on_a_new_leader_even_without_their_exchange(self):
+        policy = f"/api/policies/{self.vhost}/failures"
+        self.expect(201, self.http.put(policy, {"pattern": "", "definition": {"dead-letter-exchange": "none"}}))
+        self.declare("jobs", queue_type="quorum", max_length=2, overflow="reject-publish")
+        for number in range(3):
+            self.reject("jobs", number)
+            self.wait_for_kept("jobs", rejected=number + 1)
+        status = self.attempt("cluster status --check")
+        self.assertEqual(status.returncode, 0, status.stdout)
+        self.expect(204, self.http.delete(policy))
+        self.disconnect()
+        killed = self.cluster.kill(self.leader("jobs"))
+        self.cluster.wait_for_restart(killed)
+        self.wait_for("jobs", dead_letters_waiting=3)
+        self.wait_for_kept("jobs", rejected=3)
+        self.connect()
+        self.publish("", "jobs", "new")
+        self.assertEqual(self.bodies("jobs", 1), ["new"])
+        self.wait_for("jobs", ready=0, delivered=0)
+        self.channel.queue_delete("jobs", if_empty=True)
+
+    def leader(self, queue):
+        return int(self.http.get(f"/api/queues/{self.vhost}/{queue}").json["leader"].partition("@")[2])
 
 
 class DelayedMessages(KeptTest):
@@ -98,7 +125,8 @@ class DelayedMessages(KeptTest):
         self.wait_for_kept("amq.bellwether.delayed.later", delayed=1)
         self.declare("reminders", "later")
         [(_, properties, body)] = self.receive("reminders", 1)
-        self.assertEqual((properties.headers, body), ({"x-delay": -10}, "amqp"))
+        # pika reads a signed 64-bit header as unsigned.
+        self.assertEqual((properties.headers, body), ({"x-delay": -10 % 2**64}, "amqp"))
 
     def test_a_native_mandatory_message_is_kept_too(self):
         self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -124,6 +152,15 @@ class RebuiltRetries(KeptTest):
         self.assertEqual(self.cli("queue redrive jobs")["moved"], {"jobs": 1})
         self.assertEqual(self.retry("again"), str(REBUILT_RETRIES_MAX + 1))
         self.assertEqual(self.bodies("jobs", 1), ["again"])
+
+    def test_a_kept_copy_pushes_no_message_out_of_a_full_queue(self):
+        self.declare("jobs", message_deduplication=True, cache_ttl=3_600_000, max_length=1)
+        self.publish("", "jobs", 0, headers={KEY: "a"})
+        self.get("jobs")
+        self.publish("", "jobs", "waiting", headers={KEY: "b"})
+        self.publish("", "jobs", *range(20), headers={KEY: "a"})
+        self.wait_for("jobs", dropped=19, dead_letters_waiting=1)
+        self.assertEqual(self.get("jobs")[2], b"waiting")
 
     def test_with_a_window_the_newest_copy_is_kept_and_is_no_dead_letter(self):
         self.declare("failed", "amq.fanout")

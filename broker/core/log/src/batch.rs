@@ -281,6 +281,7 @@ impl Batch {
             | Record::Backup(_)
             | Record::ForgetProducers(_)
             | Record::Annotate(_)
+            | Record::Keep { .. }
             | Record::Keys(_)
             | Record::Clock(_)
             | Record::DelayedRequeue { .. } => Err(self.error("only an enqueue can be sliced")),

@@ -141,7 +141,7 @@ pub(crate) fn length(record: &Record) -> usize {
         Record::Consumers(Consumers { delivered, .. }) => {
             CONSUMERS_FIXED_BYTES + delivered.as_deref().map_or(0, ranges_length)
         }
-        Record::DelayedRequeue { runs } => {
+        Record::DelayedRequeue { runs } | Record::Keep { runs } => {
             DELAYED_REQUEUE_FIXED_BYTES + runs.len() * DELAYED_RUN_BYTES
         }
     }
@@ -224,7 +224,7 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
                 encode_ranges(delivered, out);
             }
         }
-        Record::DelayedRequeue { runs } => {
+        Record::DelayedRequeue { runs } | Record::Keep { runs } => {
             out.put_u32(runs.len() as u32);
             for DelayedRun { run, until_ms } in runs {
                 out.put_u64(run.first.0);
@@ -349,6 +349,7 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
         RecordKind::CompleteTransfer => Record::CompleteTransfer { reroute: payload.ranges()? },
         RecordKind::TransferProgress => progress::decode(&mut payload)?,
         RecordKind::DelayedRequeue => Record::DelayedRequeue { runs: payload.delayed_runs()? },
+        RecordKind::Keep => Record::Keep { runs: payload.delayed_runs()? },
         RecordKind::Consumers => Record::Consumers(payload.consumers()?),
         RecordKind::Trim => {
             payload.require(TRIM_BYTES)?;

@@ -60,11 +60,13 @@ pub enum RecordKind {
     EnqueueScreened = 27,
     /// A [`KeyRecord`]. Written only at metadata format 13.
     Keys = 28,
+    /// Until when waiting dead letters are kept. Written only at metadata format 14.
+    Keep = 29,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::Keys as u8;
+    pub const NEWEST: u8 = RecordKind::Keep as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -98,6 +100,7 @@ impl RecordKind {
             26 => Some(RecordKind::ForgetSources),
             27 => Some(RecordKind::EnqueueScreened),
             28 => Some(RecordKind::Keys),
+            29 => Some(RecordKind::Keep),
             _ => None,
         }
     }
@@ -105,7 +108,10 @@ impl RecordKind {
     /// Whether the record changes no message, so that its loss is no loss (G22).
     #[must_use]
     pub fn is_bookkeeping(self) -> bool {
-        matches!(self, RecordKind::EpochStart | RecordKind::Consumers | RecordKind::Clock)
+        matches!(
+            self,
+            RecordKind::EpochStart | RecordKind::Consumers | RecordKind::Clock | RecordKind::Keep
+        )
     }
 
     /// Whether this is an enqueue kind whose payload holds no other.
@@ -145,6 +151,7 @@ impl RecordKind {
             | RecordKind::ForgetSources
             | RecordKind::Annotate
             | RecordKind::Keys
+            | RecordKind::Keep
             | RecordKind::Move => false,
         }
     }
@@ -212,11 +219,11 @@ impl GroupId {
     }
 }
 
-/// Requeued messages with consecutive offsets, and when they may be redelivered.
+/// Requeued or kept messages with consecutive offsets, and when their wait ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DelayedRun {
     pub run: OffsetRange,
-    /// Earliest redelivery time, on the clock of [`Enqueue::time_ms`].
+    /// The earliest time of their redelivery or drop, on the clock of [`Enqueue::time_ms`].
     pub until_ms: u64,
 }
 
@@ -526,6 +533,10 @@ pub enum Record {
     /// Replaces the annotations of these messages with these encoded headers.
     Annotate(Vec<(Offset, Bytes)>),
     Keys(KeyRecord),
+    /// These waiting dead letters are kept messages, each run until its deadline. In offset order.
+    Keep {
+        runs: Vec<DelayedRun>,
+    },
 }
 
 impl Record {
@@ -536,6 +547,7 @@ impl Record {
             Record::Enqueue(enqueue) if enqueue.screening.is_some() => RecordKind::EnqueueScreened,
             Record::Enqueue(enqueue) => enqueue.kind_without_screening(),
             Record::Keys(_) => RecordKind::Keys,
+            Record::Keep { .. } => RecordKind::Keep,
             Record::Settle { .. } => RecordKind::Settle,
             Record::Requeue { .. } => RecordKind::Requeue,
             Record::Purge { .. } => RecordKind::Purge,
@@ -582,6 +594,7 @@ impl Record {
             | Record::Backup(_)
             | Record::ForgetProducers(_)
             | Record::Annotate(_)
+            | Record::Keep { .. }
             | Record::Keys(_)
             | Record::Clock(_)
             | Record::DelayedRequeue { .. } => 1,

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use crate::dead_letters::REASONS;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 18;
+pub const CHECKPOINT_VERSION: u8 = 19;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -76,6 +76,9 @@ const VERSION_ANNOTATIONS: u8 = 16;
 const VERSION_REDELIVERED: u8 = 17;
 /// Adds deduplication keys and publishing ids, in front of a checkpoint of an earlier version.
 const VERSION_KEYS: u8 = 18;
+/// Adds the deadlines of kept messages, laid out like retry delays, in front of a checkpoint of an
+/// earlier version.
+const VERSION_KEPT: u8 = 19;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]

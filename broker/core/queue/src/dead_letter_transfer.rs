@@ -66,7 +66,8 @@ impl Queue {
     /// The number of dead letters and moved messages that are not kept messages.
     #[must_use]
     pub fn pending_dead_letters(&self) -> u64 {
-        self.state.dead_letters.count() - self.kept_count()
+        let kept = self.serving.as_ref().map_or(0, |serving| serving.transfers.known_kept());
+        self.state.dead_letters.count() - kept
     }
 
     /// The number of dead letters that their target queues have stored.

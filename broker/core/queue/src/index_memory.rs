@@ -13,7 +13,10 @@ const GROUP_BYTES: u64 = 100;
 /// times.
 const EXPIRY_BYTES: u64 = 16;
 const SIZE_BYTES: u64 = 8;
-const RANGE_BYTES: u64 = 48;
+pub(crate) const RANGE_BYTES: u64 = 48;
+
+/// The memory per kept message on the leader.
+const KEPT_BYTES: u64 = 100;
 
 impl Queue {
     /// An estimate of the indexes' memory, in constant time.
@@ -27,6 +30,8 @@ impl Queue {
             + state.deadlines.len() as u64 * EXPIRY_BYTES
             + state.sizes.run_count() as u64 * SIZE_BYTES
             + (state.requeue_counts.range_count() + state.delays.len()) as u64 * RANGE_BYTES
+            + state.kept_until.len() as u64 * RANGE_BYTES
+            + self.kept_count() * KEPT_BYTES
             + state.dead_letters.backlogs().memory_bytes()
             + state.annotations.bytes() as u64
     }

@@ -1,19 +1,19 @@
 //! Kept messages: dead letters that have no target, and that nobody has asked the queue to keep or
 //! to drop. The queue keeps them within bounds, and they count toward none of its other limits.
 //!
-//! In the replicated state they are waiting dead letters like any other. Only the leader knows which
-//! ones are kept, from reading them, so a new leader reads them again and restarts their age.
+//! In the replicated state they are waiting dead letters with a deadline. Only the leader knows their
+//! causes and sizes, from reading them, so a new leader reads them again.
 //!
 //! *Invariant:* every kept message is a waiting dead letter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_log::{RemovalReason, TransferRun};
+use bellwether_log::{DelayedRun, Record, RemovalReason, TransferRun};
 use bellwether_protocol::client::stats::KeptStats;
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use crate::offset_set::OffsetSet;
-use crate::{Queue, TRANSFER_MESSAGES_MAX};
+use crate::{Queue, TRANSFER_MESSAGES_MAX, merged};
 
 /// Maximum kept messages of one queue: 100,000. Each takes about 100 bytes on the leader.
 pub const KEPT_MESSAGES_MAX: u64 = 100_000;
@@ -54,14 +54,14 @@ impl KeptBounds {
 struct Entry {
     cause: KeptCause,
     bytes: u64,
-    since_ms: u64,
+    until_ms: u64,
 }
 
 /// The kept messages that a leader has found.
 #[derive(Debug, Default)]
 pub(crate) struct Kept {
     entries: BTreeMap<Offset, Entry>,
-    /// By `since_ms`.
+    /// By `until_ms`.
     by_age: BTreeSet<(u64, Offset)>,
     retry_by_key: BTreeMap<u64, Offset>,
     /// The retries that a later one with the same key has replaced. They only await their removal.
@@ -82,7 +82,7 @@ impl Kept {
     }
 
     /// A message that is kept already keeps its age.
-    pub fn add(&mut self, offset: Offset, cause: KeptCause, bytes: u64, now_ms: u64) {
+    pub fn add(&mut self, offset: Offset, cause: KeptCause, bytes: u64, until_ms: u64) {
         if self.entries.contains_key(&offset) || self.replaced.has(offset) {
             return;
         }
@@ -97,8 +97,8 @@ impl Kept {
             }
             self.retry_by_key.insert(key, offset);
         }
-        self.entries.insert(offset, Entry { cause, bytes, since_ms: now_ms });
-        self.by_age.insert((now_ms, offset));
+        self.entries.insert(offset, Entry { cause, bytes, until_ms });
+        self.by_age.insert((until_ms, offset));
         *self.count_of(cause) += 1;
         self.stats.bytes += bytes;
     }
@@ -107,7 +107,7 @@ impl Kept {
         self.replaced.remove(run);
         while let Some((&offset, &entry)) = self.entries.range(run.first..run.end).next() {
             self.entries.remove(&offset);
-            self.by_age.remove(&(entry.since_ms, offset));
+            self.by_age.remove(&(entry.until_ms, offset));
             if let KeptCause::Retry { key } = entry.cause {
                 self.retry_by_key.remove(&key);
             }
@@ -125,7 +125,7 @@ impl Kept {
             let must_go = messages > bounds.messages
                 || self.stats.bytes - freed_bytes > bounds.bytes
                 || freed_bytes + entry.bytes <= bounds.surplus_bytes
-                || now_ms.saturating_sub(entry.since_ms) >= KEPT_AGE_MS_MAX;
+                || now_ms >= entry.until_ms;
             if !must_go {
                 break;
             }
@@ -153,19 +153,49 @@ impl Kept {
 
 impl Queue {
     /// Keeps a dead letter from [`Queue::next_dead_letters`], which takes `bytes` on disk. It is
-    /// skipped like an [unroutable](Queue::mark_unroutable) one. `now_ms` is on any steady clock.
+    /// skipped like an [unroutable](Queue::mark_unroutable) one. `now_ms` is the log time.
     pub fn keep(&mut self, offset: Offset, cause: KeptCause, bytes: u64, now_ms: u64) {
         if let Some(serving) = &mut self.serving {
             serving.transfers.skip(single(offset));
-            serving.transfers.kept.add(offset, cause, bytes, now_ms);
+            let (logged_ms, _) = self.state.kept_until.at(offset);
+            let until_ms = logged_ms.unwrap_or(now_ms + KEPT_AGE_MS_MAX);
+            serving.transfers.kept.add(offset, cause, bytes, until_ms);
         }
     }
 
+    /// The parts of `run` that have a deadline in the log, because a leader has kept them.
+    #[must_use]
+    pub fn logged_as_kept(&self, run: OffsetRange) -> Vec<OffsetRange> {
+        let deadlines = &self.state.kept_until;
+        merged(deadlines.parts(run).filter(|part| deadlines.at(part.first).0.is_some()).collect())
+    }
+
+    /// The record that tells later leaders the deadlines of the kept messages in `letters`, unless
+    /// the log has them all. Without it, each failover would start their seven days again.
+    #[must_use]
+    pub fn keep_record(&self, letters: &[TransferRun]) -> Option<Record> {
+        let kept = self.kept()?;
+        let mut runs: Vec<DelayedRun> = Vec::new();
+        let entries = letters.iter().flat_map(|it| kept.entries.range(it.run.first..it.run.end));
+        for (&offset, &Entry { until_ms, .. }) in entries {
+            match runs.last_mut() {
+                _ if self.state.kept_until.at(offset).0.is_some() => {}
+                Some(last) if last.run.end == offset && last.until_ms == until_ms => {
+                    last.run.end = offset.plus(1);
+                }
+                _ => runs.push(DelayedRun { run: single(offset), until_ms }),
+            }
+        }
+        (!runs.is_empty()).then_some(Record::Keep { runs })
+    }
+
     /// Leaves the inherited dead letters out of the length limits until this leader has read them.
-    /// Otherwise kept ones would refuse publishes after each failover.
+    /// Otherwise kept ones would refuse publishes after each failover. Those that the log lists as
+    /// kept are not [pending](Queue::pending_dead_letters) either, and so delay no deletion.
     pub fn presume_kept(&mut self) {
         if let Some(serving) = &mut self.serving {
-            serving.transfers.presume_kept();
+            let logged = self.state.kept_until.iter().map(|(run, _)| run);
+            serving.transfers.presume_kept(logged.collect());
         }
     }
 

@@ -98,6 +98,7 @@ impl KeyTail {
             | Record::Clock(_)
             | Record::Backup(_)
             | Record::ForgetProducers(_)
+            | Record::Keep { .. }
             | Record::Annotate(_) => {}
         }
     }

@@ -60,7 +60,10 @@ impl LeaderState {
             // The leader's state holds nothing about a stream's messages.
             Record::Trim { .. } | Record::Cursors(_) => {}
             Record::Keys(KeyRecord::Dropped(enqueue)) => self.tail.on_appended(enqueue),
-            Record::Backup(_) | Record::ForgetProducers(_) | Record::Keys(_) => {}
+            Record::Backup(_)
+            | Record::ForgetProducers(_)
+            | Record::Keys(_)
+            | Record::Keep { .. } => {}
         }
     }
 
@@ -98,6 +101,7 @@ impl LeaderState {
             | Record::Backup(_)
             | Record::ForgetProducers(_)
             | Record::Keys(_)
+            | Record::Keep { .. }
             | Record::Clock(_) => {}
             Record::Release { ranges } => self.commit_release(ranges, state),
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),

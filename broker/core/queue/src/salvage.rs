@@ -115,6 +115,7 @@ impl Salvage {
                 | RecordKind::ForgetProducers
                 | RecordKind::ForgetSources
                 | RecordKind::Keys
+                | RecordKind::Keep
                 | RecordKind::Annotate,
             ) => {}
             // It may have set a stream's first offset.
@@ -226,6 +227,7 @@ fn drop_lost(salvaged: &mut Salvaged, lost: &OffsetSet) {
     for run in lost.iter() {
         state.dropped += state.remove_messages(&[run], &mut Vec::new());
         state.dropped += state.dead_letters.discard_waiting(run);
+        state.kept_until.remove(run);
         state.annotations.remove_runs(&[run]);
     }
     list(&mut salvaged.report.lost_offsets, lost.iter());

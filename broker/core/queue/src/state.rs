@@ -57,6 +57,8 @@ pub(crate) struct State {
     pub deadlines: ExpiryIndex,
     /// Dead letters: no longer unsettled, but kept until their transfer completes.
     pub dead_letters: DeadLetters,
+    /// When the waiting dead letters that a leader has kept are dropped.
+    pub kept_until: RangeMap<u64>,
     /// Message sizes, if the queue has a byte limit.
     pub sizes: Sizes,
     pub producers: Producers,
@@ -169,6 +171,7 @@ impl State {
                 self.count_removed(*why, removed);
             }
             Record::DeadLetter { why, ranges } => self.dead_letter(base, *why, ranges, gone)?,
+            Record::Keep { runs } => self.keep(runs),
             Record::Transfer(transfer) => self.start_transfer(base, transfer, gone)?,
             Record::CompleteTransfer { reroute } => {
                 expect_below(base, reroute)?;
@@ -347,6 +350,16 @@ impl State {
         Ok(())
     }
 
+    fn keep(&mut self, runs: &[DelayedRun]) {
+        for DelayedRun { run, until_ms } in runs {
+            for waiting in self.dead_letters.waiting_by_reason() {
+                for part in waiting.runs(*run) {
+                    self.kept_until.set(part, *until_ms);
+                }
+            }
+        }
+    }
+
     fn start_transfer(
         &mut self,
         base: Offset,
@@ -357,6 +370,9 @@ impl State {
         expect_below(base, &runs)?;
         self.remove_moved(base, transfer, gone)?;
         self.dead_letters.transfer(base, transfer)?;
+        for run in runs {
+            self.kept_until.remove(run);
+        }
         self.advance_time(transfer.time_ms);
         Ok(())
     }

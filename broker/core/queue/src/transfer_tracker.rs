@@ -22,6 +22,8 @@ pub(crate) struct TransferTracker {
     unrouted: OffsetSet,
     /// See [`crate::Queue::presume_kept`].
     presumed_kept: OffsetSet,
+    /// Those of them that an earlier leader has kept.
+    inherited_kept: OffsetSet,
     pub kept: Kept,
 }
 
@@ -48,6 +50,7 @@ impl TransferTracker {
             self.blocked.remove(*run);
             self.unrouted.remove(*run);
             self.presumed_kept.remove(*run);
+            self.inherited_kept.remove(*run);
             self.kept.remove(*run);
         }
     }
@@ -84,8 +87,14 @@ impl TransferTracker {
         self.kept.len() + self.presumed_kept.len()
     }
 
-    pub fn presume_kept(&mut self) {
+    /// The number of dead letters that this leader or an earlier one has kept.
+    pub fn known_kept(&self) -> u64 {
+        self.kept.len() + self.inherited_kept.len()
+    }
+
+    pub fn presume_kept(&mut self, inherited_kept: OffsetSet) {
         self.presumed_kept = self.unrouted.clone();
+        self.inherited_kept = inherited_kept;
     }
 
     pub fn mark_unroutable(&mut self, run: OffsetRange) {
@@ -98,6 +107,7 @@ impl TransferTracker {
         self.unroutable.insert(run);
         self.unrouted.remove(run);
         self.presumed_kept.remove(run);
+        self.inherited_kept.remove(run);
     }
 
     pub fn retry_unroutable(&mut self) {

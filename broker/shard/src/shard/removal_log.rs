@@ -56,6 +56,7 @@ impl Removal {
             | Record::Backup(_)
             | Record::ForgetProducers(_)
             | Record::Annotate(_)
+            | Record::Keep { .. }
             | Record::Keys(_)
             | Record::Clock(_)
             | Record::TransferProgress { .. }

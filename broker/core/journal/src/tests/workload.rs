@@ -52,6 +52,7 @@ impl Expected {
                 | Record::Backup(_)
                 | Record::ForgetProducers(_)
                 | Record::Annotate(_)
+                | Record::Keep { .. }
                 | Record::Keys(_)
                 | Record::Clock(_)
                 | Record::TransferProgress { .. }

@@ -10,9 +10,9 @@ use super::{
     ConsumersV7, DeadLettersV3, OffsetsV1, ProducerV1, RestoreError, SchedulesV8, StateV1, StateV2,
     StateV3, StateV4, TransferV3, VERSION_ANNOTATIONS, VERSION_BACKLOGS, VERSION_BACKUP,
     VERSION_BASIC, VERSION_CLOCK, VERSION_CONSUMERS, VERSION_CURSOR_GAPS, VERSION_CURSORS,
-    VERSION_DEAD_LETTERS, VERSION_EXPIRY, VERSION_HIGH_PRIORITIES, VERSION_LINKS, VERSION_MOVES,
-    VERSION_PRIORITIES, VERSION_PRODUCERS, VERSION_REDELIVERED, VERSION_SCHEDULES, annotations,
-    backlogs, backup, clock, cursors, decode_reason, keys, links, producers,
+    VERSION_DEAD_LETTERS, VERSION_EXPIRY, VERSION_HIGH_PRIORITIES, VERSION_KEPT, VERSION_LINKS,
+    VERSION_MOVES, VERSION_PRIORITIES, VERSION_PRODUCERS, VERSION_REDELIVERED, VERSION_SCHEDULES,
+    annotations, backlogs, backup, clock, cursors, decode_reason, keys, links, producers,
 };
 use crate::Queue;
 use crate::dead_letters::DeadLetters;
@@ -30,6 +30,7 @@ use crate::transfer_backlog::Backlogs;
 
 /// The sections in front of the base state. A section that the checkpoint lacks is empty here.
 struct Sections {
+    kept_until: Vec<(u64, u64, i64)>,
     keys: Option<Box<KeyTable>>,
     publishers: Publishers,
     redelivered: OffsetsV1,
@@ -68,8 +69,10 @@ impl Queue {
 
 /// Parses the sections at the front of `bytes`, highest version first, and advances past them.
 fn take_sections(bytes: &mut &[u8]) -> Result<Sections, RestoreError> {
+    let kept_until = take_section(bytes, VERSION_KEPT)?.unwrap_or_default();
     let (keys, publishers) = keys::take(bytes).ok_or_else(|| malformed("keys"))?;
     Ok(Sections {
+        kept_until,
         keys,
         publishers,
         redelivered: take_section(bytes, VERSION_REDELIVERED)?.unwrap_or_default(),
@@ -142,6 +145,7 @@ fn decode_state(
     window: DeliveryWindow,
 ) -> Result<State, RestoreError> {
     let Sections {
+        kept_until,
         keys,
         publishers,
         redelivered,
@@ -178,6 +182,9 @@ fn decode_state(
         delays: decode_times(&delays)
             .and_then(|delays| RangeMap::from_ranges(&delays))
             .ok_or_else(|| malformed("delays"))?,
+        kept_until: decode_times(&kept_until)
+            .and_then(|deadlines| RangeMap::from_ranges(&deadlines))
+            .ok_or_else(|| malformed("kept messages"))?,
         unsettled,
         requeue_counts: decode_requeue_counts(&plain.returns)
             .ok_or_else(|| malformed("requeue counts"))?,

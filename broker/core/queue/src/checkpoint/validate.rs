@@ -36,6 +36,9 @@ pub(super) fn validate(state: &State) -> Result<(), RestoreError> {
     if state.delays.iter().any(|(range, _)| !state.unsettled.contains(range)) {
         return Err(RestoreError::Contradiction("retry delays for removed messages"));
     }
+    if state.kept_until.iter().any(|(range, _)| !state.dead_letters.is_all_waiting(range)) {
+        return Err(RestoreError::Contradiction("kept messages that are no waiting dead letters"));
+    }
     if state.deadlines.iter().any(|(range, _)| !state.unsettled.contains(range)) {
         return Err(RestoreError::Contradiction("expiry times for removed messages"));
     }

@@ -9,9 +9,9 @@ use super::{
     ConsumersV7, DeadLettersV3, ProducerV1, SchedulesV8, StateV1, StateV2, StateV3, StateV4,
     TransferV3, VERSION_ANNOTATIONS, VERSION_BACKLOGS, VERSION_BACKUP, VERSION_BASIC,
     VERSION_CLOCK, VERSION_CONSUMERS, VERSION_CURSOR_GAPS, VERSION_CURSORS, VERSION_DEAD_LETTERS,
-    VERSION_EXPIRY, VERSION_HIGH_PRIORITIES, VERSION_LINKS, VERSION_MOVES, VERSION_PRIORITIES,
-    VERSION_PRODUCERS, VERSION_REDELIVERED, VERSION_SCHEDULES, annotations, backlogs, backup,
-    clock, cursors, encode_reason, keys, links, producers,
+    VERSION_EXPIRY, VERSION_HIGH_PRIORITIES, VERSION_KEPT, VERSION_LINKS, VERSION_MOVES,
+    VERSION_PRIORITIES, VERSION_PRODUCERS, VERSION_REDELIVERED, VERSION_SCHEDULES, annotations,
+    backlogs, backup, clock, cursors, encode_reason, keys, links, producers,
 };
 use crate::Queue;
 use crate::dead_letters::DeadLetters;
@@ -74,6 +74,7 @@ fn prepend_sections(bytes: &mut Vec<u8>, state: &State) {
         annotations,
         keys,
         publishers,
+        kept_until,
         // A restored queue rebuilds the index from the log.
         index: _,
         // The caller has already encoded the remaining fields.
@@ -134,6 +135,9 @@ fn prepend_sections(bytes: &mut Vec<u8>, state: &State) {
     }
     if keys.is_some() || !publishers.is_empty() {
         *bytes = keys::encode(keys.as_deref(), publishers, bytes);
+    }
+    if !kept_until.is_empty() {
+        prepend(bytes, VERSION_KEPT, &encode_times(kept_until.iter()));
     }
 }
 

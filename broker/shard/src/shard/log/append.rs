@@ -12,7 +12,7 @@ use crate::shard::context::ShardContext;
 impl ReplicatedLog {
     /// Appends a record, reports the append to the state machine, and returns the new log end.
     pub fn append(&mut self, ctx: &mut ShardContext, record: &Record) -> Offset {
-        if let Record::DelayedRequeue { .. } = record {
+        if let Record::DelayedRequeue { .. } | Record::Keep { .. } = record {
             self.prepare_retry_delay(ctx);
         }
         let base = ctx.logs.end(self.id);

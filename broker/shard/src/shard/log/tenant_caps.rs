@@ -111,7 +111,10 @@ impl ReplicatedLog {
             return None;
         }
         let unapplied = ctx.logs.end(self.id).0.saturating_sub(self.machine.applied().0);
-        let each = ctx.logs.live_bytes(self.id) / (self.machine.retained() + unapplied).max(1);
+        // Large kept messages must not make the others look large.
+        let bytes = ctx.logs.live_bytes(self.id).saturating_sub(self.machine.kept_stats().bytes);
+        let stored = self.machine.retained() - self.machine.kept_count();
+        let each = bytes / (stored + unapplied).max(1);
         Some(Stored { messages, bytes: messages.saturating_mul(each) })
     }
 }

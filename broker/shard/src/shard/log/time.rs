@@ -71,12 +71,13 @@ impl ReplicatedLog {
     }
 
     /// The log time of new messages. No later jump of the clock ages them.
-    pub(super) fn enqueue_time(&mut self, ctx: &mut ShardContext) -> u64 {
+    pub fn enqueue_time(&mut self, ctx: &mut ShardContext) -> u64 {
         self.fix_clock(ctx);
         self.next_time(ctx)
     }
 
-    /// Prepares for a record that holds the end of a retry delay, but not its start.
+    /// Prepares for a record that holds the end of a retry delay or of a kept message's time, but
+    /// not its start.
     pub(super) fn prepare_retry_delay(&mut self, ctx: &mut ShardContext) {
         let from_ms = self.next_time(ctx);
         if from_ms - self.machine.time_ms() > RETRY_BASE_AGE_MS_MAX {

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bellwether_protocol::client::{BacklogRequest, BacklogResponse, Settlement};
+use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::names::ExchangeName;
 use bellwether_queue::KEPT_AGE_MS_MAX;
 
@@ -14,11 +15,16 @@ use crate::telemetry::metrics::limits::HostBytes;
 impl Served {
     /// An AMQP queue that keeps four rejected messages, at offsets 1 to 4.
     async fn with_kept() -> Served {
+        Served::with_kept_while(true).await
+    }
+
+    async fn with_kept_while(is_finalized: bool) -> Served {
         let mut queue = Served::new(|world| {
             world.amqp = Some(AmqpDeclaration::default());
             world.dead_letters.exchange = Some(ExchangeName::new("lost").unwrap());
         })
         .await;
+        Arc::make_mut(&mut queue.world.shard.context.brokers).is_finalized = is_finalized;
         let inbox = queue.attach(1, PUSH, prefetch(4));
         queue.publish(4);
         queue.commit().await;
@@ -88,6 +94,18 @@ async fn kept_messages_are_dropped_when_a_replica_lacks_disk_space() {
     full.disk_full = true;
     Arc::make_mut(&mut queue.world.shard.context.brokers).brokers = vec![full];
     assert_eq!(queue.kept_and_dropped_after(1_000).await, (0, 4));
+}
+
+/// An older replica would stop at the record, and at the checkpoint.
+#[tokio::test]
+async fn deadlines_are_logged_only_after_a_finalized_upgrade() {
+    for is_finalized in [false, true] {
+        let mut queue = Served::with_kept_while(is_finalized).await;
+        queue.commit().await;
+        let all = OffsetRange::new(Offset(1), Offset(5));
+        let expected = if is_finalized { vec![all] } else { Vec::new() };
+        assert_eq!(queue.log().machine().logged_as_kept(all), expected);
+    }
 }
 
 /// An older replica would stop at a move of dead letters.

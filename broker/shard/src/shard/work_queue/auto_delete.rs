@@ -159,13 +159,18 @@ impl UsageTracker {
         let (name, counts) = (log.name(), log.machine().counts());
         // RabbitMQ has `if-empty` only for classic queues, and there it ignores unacked messages.
         let ignores_held = request.is_amqp && !log.definition().behavior.is_quorum;
+        // RabbitMQ would have dropped the kept messages, so its applications do not expect them.
+        let dead_letters = match request.is_amqp {
+            true => log.machine().pending_dead_letters(),
+            false => counts.dead_letters_waiting,
+        };
         let unsettled = match log.definition().amqp {
             Some(_) => {
                 let held = if ignores_held { 0 } else { counts.delivered };
                 let stored = log.machine().waiting() + log.machine().scheduled() + held;
-                stored + counts.dead_letters_waiting
+                stored + dead_letters
             }
-            None => counts.ready + counts.delivered + counts.dead_letters_waiting,
+            None => counts.ready + counts.delivered + dead_letters,
         };
         let text = if request.if_unused && users.consumers > 0 {
             format!(
@@ -177,11 +182,11 @@ impl UsageTracker {
                 "queue {name} is not deleted yet: its consumers may be reconnecting, or its dead \
                  letters are waiting; it deletes itself once it is unused"
             )
-        } else if request.if_empty && counts.dead_letters_waiting > 0 {
+        } else if request.if_empty && dead_letters > 0 {
             format!(
-                "queue {name} holds messages ({unsettled}) and is not deleted; {} of them are dead \
-                 letters that wait for their target, and `bellwether queue explain` says why",
-                counts.dead_letters_waiting
+                "queue {name} holds messages ({unsettled}) and is not deleted; {dead_letters} of them \
+                 are dead letters that wait for their target, or kept messages, and \
+                 `bellwether queue explain` says why"
             )
         } else if request.if_empty && unsettled > 0 {
             format!(

@@ -76,9 +76,12 @@ impl DeadLetters {
 
     /// Whether dead letters are on their way, so that a short wait may see them arrive.
     pub fn is_advancing(&self, log: &ReplicatedLog) -> bool {
-        let waits_until = self.paused_until.or(self.retry_at).or(self.routing.next_at());
+        let waits_until = self.paused_until.or(self.retry_at);
+        let has_unroutable = log.machine().unroutable_count() > log.machine().kept_count();
         log.has_pending_dead_letters()
             && waits_until.is_none()
+            && !self.routing.is_waiting()
+            && !has_unroutable
             && log.machine().backlog_targets().len() == 0
     }
 

@@ -378,6 +378,7 @@ impl World {
             | Record::Backup(_)
             | Record::ForgetProducers(_)
             | Record::Annotate(_)
+            | Record::Keep { .. }
             | Record::Keys(_)
             | Record::Clock(_) => {}
             Record::Trim { below } => gone.extend(self.messages.keys().filter(|at| **at < below.0)),

@@ -16,6 +16,7 @@ use crate::shard::context::ShardContext;
 use crate::shard::log::{ReplicatedLog, Waiter};
 use crate::shard::removal_log::Removal;
 use crate::shard::request::{Reply, send_reply};
+use crate::telemetry::memory::Pool;
 
 /// How often an idle queue checks its kept messages against their bounds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,6 +26,8 @@ const REDRIVE_WAIT_MAX: Duration = Duration::from_secs(5);
 const REDRIVE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The same for a drop. Only a new leader that finds the drop unfinished reads its batches.
 const DROP_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// What a queue keeps while the broker is short of memory for indexes.
+const SCARCE_MEMORY_MESSAGES_MAX: u64 = 1_000;
 
 /// A request that waits until no transfer is in progress.
 #[derive(Debug)]
@@ -101,7 +104,8 @@ impl KeptMessages {
             return start_redrive(log, ctx, redrive);
         }
         let bounds = self.bounds(log, ctx);
-        let excess = log.machine().excess_kept(bounds, log.led_for_ms(ctx.now));
+        let now_ms = log.next_time(ctx);
+        let excess = log.machine().excess_kept(bounds, now_ms);
         let excess = within_budget(log, ctx, excess, DROP_BYTES_MAX);
         if excess.is_empty() {
             // These were counted as duplicates when they arrived.
@@ -137,11 +141,14 @@ impl KeptMessages {
 
     /// Kept messages give way wherever their space could cost a publisher anything.
     fn bounds(&mut self, log: &ReplicatedLog, ctx: &ShardContext) -> KeptBounds {
-        let is_disk_low = ctx.logs.is_disk_filling() || !ctx.logs.has_space_for(0, Headroom::Ample);
+        let is_disk_low = ctx.logs.is_space_scarce() || !ctx.logs.has_space_for(0, Headroom::Ample);
         if is_disk_low || has_full_replica(log, ctx) || log.overruns_index_memory() {
             return KeptBounds::NOTHING;
         }
         let mut bounds = KeptBounds::DEFAULT;
+        if is_index_memory_scarce(ctx) {
+            bounds.messages = SCARCE_MEMORY_MESSAGES_MAX;
+        }
         if let Some(cap) = log.definition().behavior.operator_cap {
             bounds.messages = bounds.messages.min(cap.messages.unwrap_or(u64::MAX));
             bounds.bytes = bounds.bytes.min(cap.bytes.unwrap_or(u64::MAX));
@@ -157,6 +164,13 @@ impl KeptMessages {
         }
         KeptBounds { surplus_bytes: self.surplus_bytes, ..bounds }
     }
+}
+
+/// Whether three quarters of the pool are in use. A full pool refuses publishes to other queues too.
+fn is_index_memory_scarce(ctx: &ShardContext) -> bool {
+    let memory = &ctx.environment.metrics.memory;
+    let held = memory.held(Pool::Queues).get();
+    memory.limit_of(Pool::Queues).is_some_and(|limit| held >= limit / 4 * 3)
 }
 
 fn has_full_replica(log: &ReplicatedLog, ctx: &ShardContext) -> bool {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_log::{Batch, TransferRun};
+use bellwether_log::{Batch, RemovalReason, TransferRun};
 use bellwether_protocol::ids::{OffsetRange, QueueId};
 use bellwether_queue::KeptCause;
 
@@ -110,7 +110,7 @@ impl Routing {
                 let run = OffsetRange::new(first, first.plus(dead.messages.count().into()));
                 match is_retry {
                     true => skip(log, ctx, (*fallback, dead), run, &batches),
-                    false => log.machine_mut().postpone_routing(run),
+                    false => postpone(log, ctx, dead, run, &batches),
                 }
                 has_skipped = true;
                 continue;
@@ -164,6 +164,11 @@ impl Routing {
         if aside > 0 {
             self.note_unroutable(log, ctx, source, version);
         }
+        if ctx.brokers.is_finalized
+            && let Some(record) = log.machine().keep_record(letters)
+        {
+            log.append(ctx, &record);
+        }
         if !runs.is_empty() {
             let record = log.transfer_record(ctx, routes, runs);
             log.append(ctx, &record);
@@ -199,16 +204,37 @@ impl Routing {
     }
 }
 
+/// Leaves `run` in a queue that has lost its dead-letter exchange. What an earlier leader has kept
+/// stays kept, because it would otherwise wait without bounds and block publishers.
+fn postpone(
+    log: &mut ReplicatedLog,
+    ctx: &mut ShardContext,
+    dead: &DeadMessages,
+    run: OffsetRange,
+    batches: &[Batch],
+) {
+    log.machine_mut().postpone_routing(run);
+    let cause = match dead.reason == RemovalReason::Undeliverable {
+        true => KeptCause::DeliveryLimit,
+        false => KeptCause::Rejected,
+    };
+    for kept in log.machine().logged_as_kept(run) {
+        skip(log, ctx, (Fallback::Keep(cause), dead), kept, batches);
+    }
+}
+
 /// Leaves `run`, which is a part of `dead`, in the queue.
 fn skip(
     log: &mut ReplicatedLog,
-    ctx: &ShardContext,
+    ctx: &mut ShardContext,
     (fallback, dead): (Fallback, &DeadMessages),
     run: OffsetRange,
     batches: &[Batch],
 ) {
     let Fallback::Keep(cause) = fallback else { return log.machine_mut().mark_unroutable(run) };
-    let now_ms = log.led_for_ms(ctx.now);
+    // A new leader's clock may still add the downtime, which must age only inherited messages.
+    let is_inherited = log.machine().logged_as_kept(run) == [run];
+    let now_ms = if is_inherited { log.next_time(ctx) } else { log.enqueue_time(ctx) };
     // The journal takes the messages of a batch as equal in size, and a tenant's bytes must be able
     // to leave all of that out.
     let batch = &batches[batches.partition_point(|batch| batch.end() <= run.first)];

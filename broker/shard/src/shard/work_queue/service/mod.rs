@@ -62,7 +62,9 @@ impl Service for WorkQueue {
         }
         log.machine_mut().start_leading(epoch, options);
         let behavior = &log.definition().behavior;
-        if behavior.keeps_failures || behavior.deduplication.is_some() {
+        // A policy may have removed the exchange since the messages were kept.
+        let has_exchange = log.definition().dead_letters.exchange.is_some();
+        if behavior.keeps_failures || behavior.deduplication.is_some() || !has_exchange {
             log.machine_mut().presume_kept();
         }
         if let Some(start) = log.forced_epoch_start(ctx) {
