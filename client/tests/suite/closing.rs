@@ -107,3 +107,26 @@ async fn close_does_not_report_an_ack_that_failed_while_its_consumer_ran() {
     soon("the failure", acked).await.unwrap_err();
     join(soon("the close", client.close()), session.detach()).await.0.unwrap();
 }
+
+#[tokio::test]
+async fn close_reports_an_ack_that_fails_while_it_waits_for_a_publish() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker, client_builder()).await;
+    let (producer, publisher) = producing(&mut session, client.producer()).await;
+    let (mut consumer, handle) = consuming(&mut session, client.consumer("orders")).await;
+    let receipt = producer.send("pending").await.unwrap();
+    session.publishes(1).await;
+    session.deliver(handle, 1, 100, &["late"]).await;
+    let acked = consumer.next().await.unwrap().unwrap().ack();
+    let number = session.settle().await.number;
+
+    let mut closing = Box::pin(client.close());
+    assert!((&mut closing).now_or_never().is_none());
+    let error = ErrorBody::not_done(ErrorCode::Stale, "the message was revoked");
+    session.send(BrokerFrame::SettleFailed { consumer: handle, number, error }).await;
+    soon("the ack's failure", acked).await.unwrap_err();
+    session.fail_publish(publisher, 1, 1, no_queue()).await;
+    soon("the publish's failure", receipt).await.unwrap_err();
+    let error = join(soon("the close", closing), session.detach()).await.0.unwrap_err();
+    assert!(matches!(error.first, PublishError::Unsettled { .. }), "{error}");
+}

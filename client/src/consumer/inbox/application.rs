@@ -144,9 +144,7 @@ impl Inbox {
         self.stop();
         let mut state = self.state.lock();
         state.closed = true;
-        if !state.owns_queue {
-            state.settles.begin_closing();
-        }
+        state.begin_closing();
         drop(state);
         self.driver_wakeup.notify_one();
         self.changed.notify_waiters();
@@ -158,6 +156,8 @@ impl Inbox {
         if !state.ended && !state.stopped {
             state.end = Some(ConsumeError::Closed);
         }
+        // The client first waits for its publishes, and a settle can fail meanwhile.
+        state.begin_closing();
         drop(state);
         self.stop();
     }
@@ -187,6 +187,12 @@ impl Inbox {
 }
 
 impl State {
+    fn begin_closing(&mut self) {
+        if !self.owns_queue {
+            self.settles.begin_closing();
+        }
+    }
+
     pub(super) fn take_next(&mut self) -> Option<Delivery> {
         let is_undecided =
             |here: &Attachment| !here.claim_resolved || here.releases.holds_back_deliveries();
