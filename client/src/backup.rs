@@ -129,18 +129,19 @@ impl QueueBackup {
 
     /// The log offset below which the queue's current keys lie.
     pub async fn keys_end(&mut self) -> Result<Offset, QueryError> {
-        match self.call(BackupStep::ExportKeys { from: KeyPosition::default() }).await? {
-            BackupResponse::Keys { next, .. } => {
-                Ok(next.and_then(|next| next.keys).map_or(Offset(0), |(_, end)| end))
-            }
-            other => Err(mismatch(other)),
-        }
+        let (_, next) = self.export_key_page(KeyPosition::default()).await?;
+        Ok(next.and_then(|next| next.keys).map_or(Offset(0), |(_, end)| end))
     }
 
-    /// The pages of the keys below the log offset `end`, without the publishing ids.
-    pub async fn export_keys_below(&mut self, end: Offset) -> Result<Vec<Bytes>, QueryError> {
-        let from = KeyPosition { keys: Some((Offset(0), end)), names_from: u64::MAX };
-        self.export_keys_from(from).await
+    /// One page of [`BackupStep::ExportKeys`], which may be empty, and where the next one starts.
+    pub async fn export_key_page(
+        &mut self,
+        from: KeyPosition,
+    ) -> Result<(Bytes, Option<KeyPosition>), QueryError> {
+        match self.call(BackupStep::ExportKeys { from }).await? {
+            BackupResponse::Keys { page, next } => Ok((page, next)),
+            other => Err(mismatch(other)),
+        }
     }
 
     /// The pages of the publishing ids, without the keys.
@@ -149,17 +150,16 @@ impl QueueBackup {
         self.export_keys_from(from).await
     }
 
-    async fn export_keys_from(&mut self, start: KeyPosition) -> Result<Vec<Bytes>, QueryError> {
+    /// The pages from `start` on that are not empty.
+    pub async fn export_keys_from(&mut self, start: KeyPosition) -> Result<Vec<Bytes>, QueryError> {
         let mut pages = Vec::new();
         let mut position = Some(start);
         while let Some(from) = position {
-            match self.call(BackupStep::ExportKeys { from }).await? {
-                BackupResponse::Keys { page, next } => {
-                    pages.extend((!page.is_empty()).then_some(page));
-                    position = next;
-                }
-                other => return Err(mismatch(other)),
+            let (page, next) = self.export_key_page(from).await?;
+            if !page.is_empty() {
+                pages.push(page);
             }
+            position = next;
         }
         Ok(pages)
     }

@@ -14,7 +14,12 @@ use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use crate::Queue;
 use crate::annotations::Annotations;
+use crate::index_memory::RANGE_BYTES;
 use crate::state::{State, gaps};
+
+/// The most memory of a cut without an end. Such a cut grows with all traffic, whereas a cut with
+/// an end takes no more than its messages did in the queue.
+pub const OPEN_CUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Why a replica cannot list the messages of a cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +30,8 @@ pub enum MissingCut {
     Lost,
     /// See [`Queue::abandon_cuts`].
     Abandoned,
+    /// It outgrew [`OPEN_CUT_BYTES_MAX`] before its end was fixed.
+    TooLarge,
 }
 
 /// The cuts by their holders.
@@ -37,7 +44,8 @@ struct Cut {
     end: Option<Offset>,
     /// The messages that have left, as unsettled ones with what an export lists of them.
     departed: State,
-    is_abandoned: bool,
+    /// Why this replica has freed the messages.
+    freed: Option<MissingCut>,
 }
 
 impl Queue {
@@ -52,7 +60,7 @@ impl Queue {
     pub fn abandon_cuts(&mut self) -> bool {
         let mut has_abandoned = false;
         for cut in self.cuts.0.values_mut().filter(|cut| !cut.departed.unsettled.is_empty()) {
-            *cut = Cut { is_abandoned: true, ..Cut::default() };
+            cut.free(MissingCut::Abandoned);
             has_abandoned = true;
         }
         has_abandoned
@@ -61,7 +69,7 @@ impl Queue {
     /// The messages that have left since this holder's cut began.
     pub(crate) fn departed_from_cut(&self, holder: u64) -> Result<&State, MissingCut> {
         match self.cuts.0.get(&holder) {
-            Some(cut) if cut.is_abandoned => Err(MissingCut::Abandoned),
+            Some(Cut { freed: Some(why), .. }) => Err(*why),
             Some(cut) => Ok(&cut.departed),
             None if self.pauses().contains(&holder) => Err(MissingCut::Lost),
             None => Err(MissingCut::Ended),
@@ -108,18 +116,31 @@ impl Cuts {
     }
 
     fn pin(&mut self, state: &State, leaving: &[OffsetRange]) {
-        for cut in self.0.values_mut().filter(|cut| !cut.is_abandoned) {
+        for cut in self.0.values_mut().filter(|cut| cut.freed.is_none()) {
             let end = cut.end.unwrap_or(state.applied);
             for range in leaving.iter().filter(|range| range.first < end) {
                 for run in state.unsettled.runs(OffsetRange::new(range.first, range.end.min(end))) {
                     cut.keep(state, run);
                 }
             }
+            if cut.end.is_none() && cut.memory_bytes() > OPEN_CUT_BYTES_MAX {
+                cut.free(MissingCut::TooLarge);
+            }
         }
     }
 }
 
 impl Cut {
+    fn free(&mut self, why: MissingCut) {
+        *self = Cut { freed: Some(why), ..Cut::default() };
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        let State { requeue_counts, delays, annotations, .. } = &self.departed;
+        let ranges = (requeue_counts.range_count() + delays.len()) as u64;
+        ranges * RANGE_BYTES + annotations.bytes() as u64
+    }
+
     fn keep(&mut self, state: &State, run: OffsetRange) {
         let departed = &mut self.departed;
         departed.unsettled.insert(run);

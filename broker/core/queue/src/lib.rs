@@ -156,7 +156,7 @@ pub use backlog_sizes::Measuring;
 pub use browse::{BROWSE_RUNS_MAX, BrowsedRun};
 pub use checkpoint::{CHECKPOINT_VERSION, RestoreError, checkpoint_version};
 pub use clock_offsets::ClockOffsets;
-pub use cut::MissingCut;
+pub use cut::{MissingCut, OPEN_CUT_BYTES_MAX};
 pub use dead_letter_transfer::RoutingPoint;
 pub use dead_letters::TRANSFER_MESSAGES_MAX;
 pub use deduplication::Admission;

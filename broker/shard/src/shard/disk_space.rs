@@ -10,7 +10,11 @@ use crate::telemetry::health::HealthIssue;
 impl Shard {
     pub(super) fn poll_disk_space(&mut self) {
         if self.context.logs.is_space_scarce() {
-            self.queues.values_mut().for_each(|queue| queue.log_mut().abandon_cuts());
+            let paused = self.queues.iter().filter(|(_, queue)| queue.log().is_paused());
+            for id in paused.map(|(id, _)| *id).collect::<Vec<_>>() {
+                // A stream checks its retention in the turn that follows.
+                self.with_queue(id, |queue, ctx| queue.log_mut().free_space_of_backups(ctx));
+            }
         }
         if self.has_paused_replicas() {
             self.context.logs.request_space();

@@ -6,11 +6,13 @@
 //! precedes the cut's end in the target.
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bellwether_client::admin::Offset;
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{Client, ErrorCode, QueryError, QueueSummary};
-use bellwether_protocol::client::QueueOutline;
+use bellwether_protocol::client::{KeyPosition, QueueOutline};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::names::QueueKind;
 use bytes::Bytes;
@@ -21,13 +23,19 @@ use super::pauses::{CONCURRENCY, Pauses};
 use super::unreadable::{Unreadable, is_silence};
 use crate::Failure;
 
+/// The memory for the keys of all queues that await their turn: more than 2 million keys.
+const KEY_BYTES_MAX: usize = 64 * 1024 * 1024;
+
 /// One queue's part of the cut.
 pub struct QueueCut {
     pub holder: u64,
     /// The cursors at the beginning, and the offsets at the end.
     pub outline: QueueOutline,
-    /// The log offset below which the keys of the beginning lie.
-    pub keys_end: Offset,
+    /// The keys at the beginning, as far as they fit into [`KEY_BYTES_MAX`]. A busy queue may have
+    /// forgotten them by its turn.
+    pub keys: Vec<Bytes>,
+    /// Where the other keys of the beginning start.
+    pub unread_keys: Option<KeyPosition>,
     /// A stream's publishing ids at the beginning. Unlike a key, an id is overwritten.
     pub publishing_ids: Vec<Bytes>,
 }
@@ -38,11 +46,14 @@ pub struct Cut<'a> {
     pauses: &'a Pauses,
     queues: HashMap<QueueId, Result<QueueCut, QueryError>>,
     releases: JoinSet<()>,
+    /// The size of the keys that were read at the beginning.
+    key_bytes: AtomicUsize,
 }
 
 impl<'a> Cut<'a> {
     pub fn new(client: &'a Client, pauses: &'a Pauses) -> Cut<'a> {
-        Cut { client, pauses, queues: HashMap::new(), releases: JoinSet::new() }
+        let key_bytes = AtomicUsize::new(0);
+        Cut { client, pauses, queues: HashMap::new(), releases: JoinSet::new(), key_bytes }
     }
 
     /// Begins the cut in `queues`.
@@ -51,10 +62,10 @@ impl<'a> Cut<'a> {
         queues: &[&QueueSummary],
         unreadable: &mut Unreadable,
     ) -> Result<(), Failure> {
-        let (client, holder) = (self.client, self.pauses.holder());
+        let (client, holder, key_bytes) = (self.client, self.pauses.holder(), &self.key_bytes);
         self.pauses.track(queues.iter().map(|queue| QueueBackup::new(client, queue))).await;
         let steps = stream::iter(queues)
-            .map(|queue| async move { (*queue, begin_in(client, queue, holder).await) });
+            .map(|queue| async move { (*queue, begin_in(client, queue, holder, key_bytes).await) });
         let results = steps.buffer_unordered(CONCURRENCY).collect().await;
         self.record(results, unreadable).await
     }
@@ -123,16 +134,31 @@ async fn begin_in(
     client: &Client,
     summary: &QueueSummary,
     holder: u64,
+    key_bytes: &AtomicUsize,
 ) -> Result<QueueCut, QueryError> {
     let mut queue = QueueBackup::new(client, summary);
     let outline = queue.begin_cut(holder).await?;
-    let mut part = QueueCut { holder, keys_end: outline.end, outline, publishing_ids: Vec::new() };
+    let mut keys_end = outline.end;
+    let mut publishing_ids = Vec::new();
     if QueueKind::of(summary.id).is_stream() {
         // A stream's outline has stream offsets, and no log offsets.
-        part.keys_end = queue.keys_end().await?;
-        part.publishing_ids = queue.export_publishing_ids().await?;
+        keys_end = queue.keys_end().await?;
+        publishing_ids = queue.export_publishing_ids().await?;
     }
-    Ok(part)
+    let mut keys = Vec::new();
+    // No publisher's name follows `u64::MAX`, so these pages hold only keys.
+    let mut unread_keys =
+        Some(KeyPosition { keys: Some((Offset(0), keys_end)), names_from: u64::MAX });
+    while let Some(from) = unread_keys.filter(|_| key_bytes.load(Relaxed) < KEY_BYTES_MAX) {
+        let (page, next) = queue.export_key_page(from).await?;
+        key_bytes.fetch_add(page.len(), Relaxed);
+        if !page.is_empty() {
+            // A slice would keep the connection's whole read buffer in memory.
+            keys.push(Bytes::copy_from_slice(&page));
+        }
+        unread_keys = next;
+    }
+    Ok(QueueCut { holder, outline, keys, unread_keys, publishing_ids })
 }
 
 async fn end_in(

@@ -70,7 +70,10 @@ async fn keys_and_outline(
         let keys = queue.export_keys().await?;
         return Ok((keys, queue.outline().await?));
     };
-    let mut keys = queue.export_keys_below(cut.keys_end).await?;
+    let mut keys = cut.keys;
+    if let Some(from) = cut.unread_keys {
+        keys.extend(queue.export_keys_from(from).await?);
+    }
     keys.extend(cut.publishing_ids);
     Ok((keys, cut.outline))
 }

@@ -25,8 +25,9 @@ use crate::{Console, Failure, Interrupts, Meter, Selection};
 
 /// How often the queues are listed again to find those that were declared meanwhile.
 const RELISTINGS_MAX: usize = 3;
-/// How often a backup begins if a leader has lost its part of the cut.
-const ATTEMPTS_MAX: usize = 3;
+/// How often a backup begins if a leader has lost its part of the cut. A rolling restart can cost
+/// one attempt per broker.
+const ATTEMPTS_MAX: usize = 10;
 /// How long a backup that has failed or was interrupted tries to end its pauses.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 

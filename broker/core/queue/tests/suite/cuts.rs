@@ -2,8 +2,10 @@
 
 use bellwether_log::{BackupRecord, MessageState, Record};
 use bellwether_protocol::client::CUT_HOLDERS;
+use bellwether_protocol::ids::Offset;
 use bellwether_protocol::saved::PAGE_RUNS_MAX;
-use bellwether_queue::MissingCut;
+use bellwether_queue::{MissingCut, OPEN_CUT_BYTES_MAX};
+use bytes::Bytes;
 
 use crate::fixture::{Fixture, range};
 
@@ -96,4 +98,29 @@ fn only_a_cut_that_pins_messages_is_abandoned() {
     queue.publishes(1).purges();
     assert_eq!(saved(&queue), Err(MissingCut::Abandoned));
     assert_eq!(queue.queue.pinned_in(range(0, END)).count(), 0);
+}
+
+/// Annotates and purges messages until their headers exceed the memory of a cut without an end.
+fn lose_large_annotations(queue: &mut Fixture) {
+    let headers = Bytes::from(vec![0; 1 << 20]);
+    let all: Vec<_> = queue.queue.unsettled().flat_map(|run| run.first.0..run.end.0).collect();
+    for offset in all {
+        queue.append(Record::Annotate(vec![(Offset(offset), headers.clone())]));
+    }
+    queue.purges();
+}
+
+#[test]
+fn only_a_cut_without_an_end_has_a_memory_limit() {
+    let count = (OPEN_CUT_BYTES_MAX >> 20) as u32;
+    let mut open = Fixture::queue().messages(count);
+    open.append(pause());
+    lose_large_annotations(&mut open);
+    assert_eq!(saved(&open), Err(MissingCut::TooLarge));
+
+    let mut ended = Fixture::queue().messages(count);
+    ended.append(pause());
+    ended.append(pause());
+    lose_large_annotations(&mut ended);
+    assert_eq!(saved(&ended), Ok((1..=u64::from(count)).collect()));
 }

@@ -106,6 +106,20 @@ impl ReplicatedLog {
         }
     }
 
+    /// Ends the pauses of all backups, which then fail, so that the queue can free disk space. A
+    /// restore keeps its pause.
+    pub fn end_backup_pauses(&mut self, ctx: &mut ShardContext) {
+        let Some(term) = self.term.as_ref().filter(|_| self.may_append()) else { return };
+        let mut holders = Vec::from_iter(term.pauses.0.keys().copied());
+        holders.retain(|holder| *holder != RESTORE_HOLDER);
+        if !holders.is_empty() {
+            tracing::warn!(queue = %self.name(), "disk space is low; ending the pauses of backups");
+        }
+        for holder in holders {
+            self.end_pause(ctx, holder);
+        }
+    }
+
     /// Takes a step that is the same for every kind of queue. `is_quiet` means that no transfer
     /// awaits its result.
     pub fn answer_backup(&mut self, ctx: &mut ShardContext, input: BackupInput, is_quiet: bool) {
@@ -239,7 +253,9 @@ impl ReplicatedLog {
 
 pub(super) fn pause_ended_error(queue: &QueueName) -> ErrorBody {
     let text = format!(
-        "the pause of queue {queue} has ended, so its messages may have moved; run the command again"
+        "the pause of queue {queue} has ended, so its messages may have moved. It was not renewed \
+         in time, or the leader is low on disk space; check `bellwether cluster status`, then run \
+         the command again"
     );
     ErrorBody::not_done(ErrorCode::Stale, text)
 }

@@ -12,6 +12,7 @@ use bellwether_protocol::saved::PAGE_BYTES;
 use bellwether_queue::{BrowsedRun, ClockOffsets, ExportedRun, Queue};
 use tokio::sync::oneshot;
 
+use super::backup::pause_ended_error;
 use super::cut::missing_cut_error;
 use super::{ReplicatedLog, Term};
 use crate::names::QueueKind;
@@ -105,6 +106,9 @@ impl<'a> Browser<'a> {
         let mut browsing = self.select(nothing);
         browsing.exported = match which {
             ExportedMessages::InTransfer => self.machine.export_transfers(within),
+            ExportedMessages::OfCut(holder) if !self.machine.pauses().contains(&holder) => {
+                return send_reply(reply, Err(pause_ended_error(&self.definition.name)));
+            }
             // Nothing leaves a paused stream, so its cut has no messages of its own.
             ExportedMessages::Stored | ExportedMessages::OfCut(_) if self.is_stream() => {
                 self.machine.export_stream(within)

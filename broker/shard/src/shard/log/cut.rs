@@ -10,7 +10,7 @@ use bellwether_protocol::client::CUT_HOLDERS;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::OffsetRange;
 use bellwether_protocol::names::QueueName;
-use bellwether_queue::{MissingCut, OffsetSet};
+use bellwether_queue::{MissingCut, OPEN_CUT_BYTES_MAX, OffsetSet};
 
 use super::ReplicatedLog;
 use super::backup::pause_ended_error;
@@ -36,7 +36,11 @@ impl ReplicatedLog {
     }
 
     /// Frees the pinned messages, which fails their backups if this replica is asked for them.
-    pub fn abandon_cuts(&mut self) {
+    /// Also ends the pauses that prevent the drop of kept messages.
+    pub fn free_space_of_backups(&mut self, ctx: &mut ShardContext) {
+        if self.machine.kept_count() > 0 {
+            self.end_backup_pauses(ctx);
+        }
         if self.machine.abandon_cuts() {
             tracing::warn!(queue = %self.name(), "disk space is low; this replica no longer keeps settled messages for a backup");
         }
@@ -80,6 +84,15 @@ pub(super) fn missing_cut_error(queue: &QueueName, why: MissingCut) -> ErrorBody
                 "the leader of queue {queue} is low on disk space, so it has freed the messages \
                  that were settled since the backup began; free some space or stop the queue's \
                  consumers, then run the command again"
+            );
+            ErrorBody::not_done(ErrorCode::LimitReached, text)
+        }
+        MissingCut::TooLarge => {
+            let text = format!(
+                "the requeue counts and annotations of the messages that left queue {queue} while \
+                 the backup was pausing the other queues took more than {} MiB; run the command \
+                 again",
+                OPEN_CUT_BYTES_MAX >> 20
             );
             ErrorBody::not_done(ErrorCode::LimitReached, text)
         }

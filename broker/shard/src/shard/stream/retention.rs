@@ -55,7 +55,9 @@ impl Retention {
     /// Appends a `Trim` record if one is due.
     pub fn trim(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
         self.paused_until = ctx.removals_wait_until().filter(|_| !is_topic_log_id(log.id()));
-        if self.paused_until.is_some() || !self.may_trim(log) {
+        // Low disk space must fail a backup, and no publisher.
+        let is_held = log.is_paused() && (log.is_restoring() || !ctx.logs.is_space_scarce());
+        if self.paused_until.is_some() || is_held || !self.is_ready(log) {
             return Ok(());
         }
         self.check_age(log, ctx)?;
@@ -68,6 +70,7 @@ impl Retention {
             false => self.check_size(log, ctx),
         };
         if let Some(below) = below {
+            log.end_backup_pauses(ctx);
             self.trim_end = log.append(ctx, &Record::Trim { below });
         }
         Ok(())
@@ -78,7 +81,7 @@ impl Retention {
         let size_at = self.size_check_at.filter(|_| has_grown);
         let age_at = self.age_check_at.filter(|_| self.seek.is_none());
         let earliest = size_at.into_iter().chain(age_at).min();
-        self.paused_until.or(earliest).filter(|_| self.may_trim(log))
+        self.paused_until.or(earliest).filter(|_| self.is_ready(log) && !log.is_paused())
     }
 
     pub fn redeem_ticket(&mut self, ticket: u64) -> bool {
@@ -89,11 +92,10 @@ impl Retention {
         self.seek.as_mut().map_or(Ok(()), |seek| seek.on_read(batches))
     }
 
-    fn may_trim(&self, log: &ReplicatedLog) -> bool {
+    fn is_ready(&self, log: &ReplicatedLog) -> bool {
         log.is_serving()
             && log.may_append()
             && log.machine().has_messages()
-            && !log.is_paused()
             && log.machine().applied() >= self.trim_end
     }
 
