@@ -63,6 +63,7 @@ class OneOfThree(QueueTest):
             channel.queue_declare("events", durable=True)
         channel.queue_bind("events", "amq.fanout")
         self.assertEqual(self.cli("queue describe events")["min_isr"], 2)
+        channel.basic_cancel(channel.basic_consume("events", print))
         channel.queue_delete("events")
 
         own = channel.queue_declare("", exclusive=True).method.queue

@@ -31,7 +31,7 @@ class StoppedLinksTest(QueueTest):
 
     def setUp(self):
         super().setUp()
-        self.cluster = Cluster(brokers=1)
+        self.cluster = Cluster(brokers=3)
         self.addCleanup(self.cluster.close)
         self.http = self.cluster.broker(1).http
 
@@ -52,6 +52,10 @@ class Commands(StoppedLinksTest):
             command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
         )
 
+    def assert_healthy(self):
+        checked = self.check()
+        self.assertEqual(checked.returncode, 0, checked.stdout + checked.stderr)
+
     def test_the_status_fails_until_one_command_has_started_them(self):
         self.partner.cli("publish", "--queue=outbox", "order")
         self.assertEqual(len(self.restore()["warnings"]), 2)
@@ -62,7 +66,7 @@ class Commands(StoppedLinksTest):
 
         started = json.loads(self.cluster.cli("link", "start", "--all-stopped", "--json"))
         self.assertEqual([(it["vhost"], it["name"]) for it in started], [("/", "far"), ("site", "west")])
-        self.assertEqual(self.check().returncode, 0)
+        self.assert_healthy()
         self.wait_for("orders", ["order"])
         self.cluster.cli("restore", f"{self.backup}/0.json")
         self.wait_for_states(far="running", near="running", west="running")
@@ -70,7 +74,7 @@ class Commands(StoppedLinksTest):
     def test_one_command_deletes_only_the_stopped_links(self):
         self.restore()
         self.cluster.cli("link", "delete", "--all-stopped")
-        self.assertEqual(self.check().returncode, 0)
+        self.assert_healthy()
         self.assertEqual(states(self.cluster), {"near": "running"})
 
     def test_a_deleted_shovel_leaves_no_queue_behind_its_local_exchange(self):

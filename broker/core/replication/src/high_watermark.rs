@@ -94,7 +94,8 @@ impl Replica {
 
     /// Advances the high watermark (guarantee G1). An offset is committed when every member of the
     /// maximal ISR has reported it durable in this epoch, and both the committed and the pending
-    /// ISR have at least `min_isr` members, in enough racks (G27).
+    /// ISR have at least `min_isr` members, in enough racks (G27). The only exception is the first
+    /// epoch start of a queue that was declared with fewer replicas than that.
     pub(crate) fn advance_high_watermark(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(leading) = &mut self.role else { return };
         if self.is_shutting_down {
@@ -103,7 +104,12 @@ impl Replica {
         }
         let pending_len =
             leading.pending.as_ref().map_or(usize::MAX, |pending| pending.proposal.isr.len());
-        if leading.committed_isr.len().min(pending_len) < leading.min_isr {
+        let lacks_members = leading.committed_isr.len().min(pending_len) < leading.min_isr;
+        // That record holds nothing that could be lost, and lets the queue answer its clients.
+        let opens_new_queue = !leading.serves
+            && (leading.epoch, leading.start) == (Epoch(1), Offset(0))
+            && self.metadata.as_ref().is_some_and(|it| it.state.replicas.len() < leading.min_isr);
+        if lacks_members && !opens_new_queue {
             return self.guards.held(Guard::CommitRequiresMinIsr);
         }
         let pending_isr = leading.pending.as_ref().map(|pending| &pending.proposal.isr);
@@ -135,6 +141,9 @@ impl Replica {
         }
         if let Some(durable) = leading.joiner_durable() {
             end = end.min(durable);
+        }
+        if lacks_members {
+            end = end.min(leading.start.plus(1));
         }
         if end > self.log.high_watermark {
             self.log.high_watermark = end;

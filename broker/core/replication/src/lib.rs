@@ -57,6 +57,9 @@
 //!    CAS is undecided.
 //! 2. Both sets have at least `min_isr` members, which are in two racks if `min-racks` is 2 (G27).
 //!
+//! A queue that is declared during an outage can have fewer replicas than `min_isr`. It commits its
+//! first epoch start all the same, so that it serves like an older queue that has lost its followers.
+//!
 //! The union covers a lost CAS response. If the leader proposed to remove broker 3 and the CAS did
 //! not apply, broker 3 can still win an election, so it must still hold every confirmed message.
 //! See `advance_high_watermark`.

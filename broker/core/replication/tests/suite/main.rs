@@ -136,6 +136,23 @@ fn with_fewer_members_than_min_isr_nothing_is_committed_until_another_one_joins(
     assert_eq!((one.high_watermark(), one.serves()), (Offset(1), Some(Epoch(1))));
 }
 
+/// Clients can declare, attach and delete, and no message depends on a single disk (G1).
+#[test]
+fn a_new_queue_with_too_few_replicas_serves_but_commits_only_its_first_epoch_start() {
+    for (epoch, expected) in [(1, (Offset(1), Some(Epoch(1)))), (2, (Offset(0), None))] {
+        let mut short = state(epoch, Some(1), &[1]);
+        short.replicas.truncate(1);
+        let mut one = Fixture::just_started();
+        one.reads_state(short, 0);
+        for _ in 0..2 {
+            one.appends(3);
+            one.durable_here();
+            assert_eq!((one.high_watermark(), one.serves()), expected);
+            assert!(one.lacks_min_isr());
+        }
+    }
+}
+
 #[test]
 fn losing_a_member_without_the_coordinator_refuses_publishes() {
     let mut one = Fixture::leader_of_three();
