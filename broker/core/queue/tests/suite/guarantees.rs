@@ -472,7 +472,7 @@ fn truncated_corrupt_or_newer_checkpoint_is_refused() {
     let mut future = bytes.clone();
     future[0] = CHECKPOINT_VERSION + 1;
     let error = Queue::restore(&future).err().unwrap().to_string();
-    let text = "the queue state has version 19; this build reads versions up to 18";
+    let text = "the queue state has version 20; this build reads versions up to 19";
     assert_eq!(error, text);
     for (at, bit) in (0..bytes.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         let mut changed = bytes.clone();

@@ -1,9 +1,10 @@
 //! Kept messages, and the rebuilt retries that may become some (guarantee G26).
 
-use bellwether_log::{KeyWindow, Record, TransferRun};
-use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
+use bellwether_log::{Batch, DelayedRun, KeyWindow, Record, TransferRun};
+use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId};
 use bellwether_queue::{
-    KEPT_AGE_MS_MAX, KeptBounds, KeptCause, LeaderOptions, LengthLimit, REBUILT_RETRIES_MAX, merged,
+    KEPT_AGE_MS_MAX, KeptBounds, KeptCause, LeaderOptions, LengthLimit, Queue, REBUILT_RETRIES_MAX,
+    merged,
 };
 
 use crate::dead::complete_transfer;
@@ -11,6 +12,8 @@ use crate::fixture::{Fixture, fresh, range};
 use crate::keys::{FOR_100_MS, Via, WHILE_QUEUED};
 
 const BYTES: u64 = 100;
+const BATCH_KIND_29: &[u8] = include_bytes!("../../fixtures/batch-kind-29");
+const CHECKPOINT_VERSION_19: &[u8] = include_bytes!("../../fixtures/checkpoint-version-19");
 
 /// Offsets 1 to 4 are rejected. The queue refuses publishes at two messages.
 fn with_rejected() -> Fixture {
@@ -79,6 +82,54 @@ fn each_bound_drops_the_messages_that_were_kept_first() {
     assert_eq!(excess(KeptBounds { bytes: 3 * BYTES - 1, ..all }, 9), [range(3, 5)]);
     assert_eq!(excess(KeptBounds { surplus_bytes: 2 * BYTES - 1, ..all }, 9), [range(3, 4)]);
     assert_eq!(excess(KeptBounds::NOTHING, 9), [range(1, 5)]);
+}
+
+/// Keeps offsets 3, 4, 1 and 2, and logs their deadlines.
+fn with_logged_deadlines() -> (Fixture, Record) {
+    let mut queue = with_rejected();
+    let letters = queue.queue.next_dead_letters();
+    keep(&mut queue, [3, 4, 1, 2]);
+    let record = queue.queue.keep_record(&letters).unwrap();
+    queue.append(record.clone());
+    assert_eq!(queue.queue.keep_record(&letters), None);
+    (queue, record)
+}
+
+#[test]
+fn new_leader_knows_the_kept_messages_and_their_age() {
+    let (mut queue, _) = with_logged_deadlines();
+    let checkpoint = queue.queue.checkpoint();
+    queue.fails_over(&checkpoint);
+    queue.queue.presume_kept();
+    assert_eq!(queue.queue.pending_dead_letters(), 0);
+    for offset in 1..5 {
+        queue.queue.keep(Offset(offset), KeptCause::Rejected, BYTES, KEPT_AGE_MS_MAX - 1);
+        assert_eq!(queue.queue.pending_dead_letters(), 0);
+    }
+    let excess = queue.queue.excess_kept(KeptBounds::DEFAULT, KEPT_AGE_MS_MAX + 1);
+    assert_eq!(offsets(excess.clone()), [range(3, 5)]);
+    queue.append(queue.queue.transfer_record(queue.time_ms, vec![Vec::new()], excess));
+    let restored = Queue::restore(&queue.queue.checkpoint()).unwrap();
+    assert_eq!(restored.logged_as_kept(range(0, 9)), [range(1, 3)]);
+}
+
+#[test]
+fn stored_deadlines_are_read_and_written_alike() {
+    let (queue, record) = with_logged_deadlines();
+    let encoded = Batch::encode(QueueId(Default::default()), Epoch(1), Offset(6), &record);
+    assert_eq!(encoded.bytes(), BATCH_KIND_29);
+    let until = |(offset, ms)| DelayedRun {
+        run: range(offset, offset + 1),
+        until_ms: KEPT_AGE_MS_MAX + ms,
+    };
+    let runs = [(1, 2), (2, 3), (3, 0), (4, 1)].map(until).into();
+    let stored = Batch::decode(&mut BATCH_KIND_29.into()).unwrap();
+    assert_eq!(stored.record().unwrap(), Record::Keep { runs });
+
+    assert_eq!(CHECKPOINT_VERSION_19[0], 19);
+    for queue in [queue.queue, Queue::restore(CHECKPOINT_VERSION_19).unwrap()] {
+        assert_eq!(queue.checkpoint(), CHECKPOINT_VERSION_19);
+    }
 }
 
 #[test]
