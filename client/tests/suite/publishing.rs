@@ -58,11 +58,14 @@ async fn messages_with_different_addresses_keep_their_order() {
         let message = Message::new(key).with_key(key).unwrap();
         drop(fixture.producer.send(message).await.unwrap());
     }
-    let publishes = fixture.session.publishes(4).await;
-    let seen: Vec<(u64, String)> = publishes
-        .iter()
-        .map(|publish| (publish.first.0, publish.routing_key.to_string()))
-        .collect();
+    let mut seen = Vec::new();
+    for mut publish in fixture.session.publishes(4).await {
+        let mut seq = publish.first.0;
+        while let Some((key, messages)) = publish.messages.split_by_key(&publish.routing_key) {
+            seen.push((seq, key.to_string()));
+            seq += u64::from(messages.count());
+        }
+    }
     assert_eq!(seen, [(1, "a".to_owned()), (3, "b".to_owned()), (4, "a".to_owned())]);
 }
 
