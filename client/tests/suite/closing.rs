@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bellwether_client::PublishError;
-use bellwether_protocol::client::BrokerFrame;
+use bellwether_protocol::client::{BrokerFrame, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use futures::FutureExt;
 use futures::future::{join, join_all};
@@ -127,6 +127,9 @@ async fn close_reports_an_ack_that_fails_while_it_waits_for_a_publish() {
     soon("the ack's failure", acked).await.unwrap_err();
     session.fail_publish(publisher, 1, 1, no_queue()).await;
     soon("the publish's failure", receipt).await.unwrap_err();
+    let (id, request) = session.request().await;
+    assert_eq!(request, Request::DetachProducer { producer: publisher });
+    session.respond(id, Response::Done).await;
     let error = join(soon("the close", closing), session.detach()).await.0.unwrap_err();
     assert!(matches!(error.first, PublishError::Unsettled { .. }), "{error}");
 }

@@ -12,18 +12,17 @@ const HOLDER: u64 = CUT_HOLDERS.start;
 const SAVED: OffsetRange = OffsetRange { first: Offset(1), end: Offset(5) };
 
 impl World {
-    /// A leader with the messages [`SAVED`], whose reads all go to the disk.
+    /// A leader with the messages [`SAVED`], which [`World::fills_segments`] evicts from its cache.
     async fn before_a_cut(is_finalized: bool, disk_warn_bytes: u64) -> World {
         let mut world = World::with(|config| {
-            (config.dead_bytes_max, config.cache_bytes) = (0, 0);
+            (config.dead_bytes_max, config.cache_bytes) = (0, 64 * 1024);
             config.disk_warn_bytes = disk_warn_bytes;
         });
         world.reads(state(Some(1), &[1]), 0);
         world.serves().await;
         world.publishes(SAVED.count() as usize, 1024);
         world.wait_until_applied().await;
-        let live = LiveBrokers { is_finalized, is_loaded: true, ..LiveBrokers::default() };
-        world.shard.handle_input(ShardInput::Brokers(Arc::new(live)));
+        Arc::make_mut(&mut world.shard.context.brokers).is_finalized = is_finalized;
         world
     }
 
