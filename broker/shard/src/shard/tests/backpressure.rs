@@ -178,7 +178,7 @@ async fn new_consumer_gets_a_large_batch_in_slices_while_outboxes_are_full() {
     world.until(|_| producer.has_heard()).await;
     metrics.memory.held(Pool::Outboxes).set(1024 * 1024);
     let sink = Arc::new(Unread::default());
-    let (reply, mut answered) = oneshot::channel();
+    let (reply, answer) = oneshot::channel();
     world.shard.context.begin(Instant::now() + Duration::from_secs(1));
     world.shard.handle_input(ShardInput::Attach(AttachConsumer {
         history: None,
@@ -193,7 +193,7 @@ async fn new_consumer_gets_a_large_batch_in_slices_while_outboxes_are_full() {
         reply,
     }));
     world.shard.end_turn();
-    assert!(answered.try_recv().unwrap().is_ok());
+    world.await_attach(answer).unwrap();
     let count = |run: &DeliveredRun| u64::from(run.messages.count());
     let given = || sink.0.lock().iter().map(count).sum::<u64>();
     world.until(|_| given() > 0).await;

@@ -119,7 +119,6 @@ async fn incompatible_publishes_get_separate_records() {
     for other in [
         QueuePublish { producer: Some(ProducerName::new("bank").unwrap()), ..message(20) },
         QueuePublish { exchange: ExchangeName::new("events").unwrap(), ..message(20) },
-        QueuePublish { routing_key: RoutingKey::new("refunds").unwrap(), ..message(20) },
         QueuePublish { messages: expiring.finish(), ..message(20) },
         QueuePublish { messages: long, ..message(20) },
     ] {

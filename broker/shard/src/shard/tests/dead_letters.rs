@@ -203,7 +203,6 @@ async fn transfer_is_submitted_in_full_or_not_at_all() {
     assert_eq!(letters[0].batches.iter().map(|batch| batch.count()).sum::<u32>(), 3);
 }
 
-/// Before an upgrade is finalized there are no backlogs, because an older broker could not read them.
 #[tokio::test]
 async fn rejected_transfer_is_retried_with_the_same_sequence_numbers() {
     let mut world = World::with_dead(3).await;
@@ -218,7 +217,7 @@ async fn rejected_transfer_is_retried_with_the_same_sequence_numbers() {
     assert_eq!((world.dead(), world.transfers_sent()), ((3, 0), 0), "the retry should be delayed");
     world.in_time(|world| world.transfers_sent() == 1).await;
     assert_eq!(world.mail.letters.lock()[0].parts, refused.parts);
-    assert_eq!(world.mail.taken().unwrap().backlog, None);
+    assert_eq!(world.mail.taken().unwrap().backlog, Some(target));
 }
 
 /// If a later transfer reached the target first, it would confirm its backlog as duplicates (G7).
@@ -341,7 +340,7 @@ async fn unroutable_poison_message_is_kept_within_bounds_only_at_a_limit_that_th
         queue.publish(1);
         for _ in 0..2 {
             queue.commit().await;
-            queue.settle(1, Settlement::Return, 1);
+            queue.settle(1, Settlement::Return, 2);
         }
         queue.commit().await;
         let machine = queue.log().machine();

@@ -21,6 +21,8 @@ async fn window_follows_the_prefetch_and_not_the_backlog() {
     let mut queue = Served::new(|_| {}).await;
     queue.publish(1_000);
     queue.commit().await;
+    assert_eq!(marked_after_restart(&queue), 0, "a queue without consumers is sealed");
+    queue.attach(2, PULL, prefetch(1));
     assert_eq!(marked_after_restart(&queue), DeliveryWindow::STEP);
     let inbox = queue.attach(1, PUSH, prefetch(96));
     queue.commit().await;
@@ -44,6 +46,8 @@ async fn only_an_unclean_election_marks_the_whole_backlog() {
     let mut queue = Served::new(|_| {}).await;
     queue.publish(1_000);
     queue.commit().await;
+    // An idle consumer lifts the seal, so that the window decides.
+    queue.attach(1, PULL, prefetch(1));
     for (epoch, marked) in [(2, 32), (3, 1_000)] {
         let mut elected = QueueState { epoch: Epoch(epoch), ..state(Some(1), &[1]) };
         elected.history.unclean_election = (epoch == 3).then(|| UncleanElection {

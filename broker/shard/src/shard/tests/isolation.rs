@@ -144,6 +144,19 @@ impl World {
         self.hears_on(PeerFrame::Durable(vec![(QUEUE, Epoch(1), end)]), connection);
     }
 
+    /// Commits the `Consumers` record of an attach on both replicas, and expects its success.
+    pub(super) fn await_followed_attach(
+        &mut self,
+        mut answer: AttachAnswer,
+        follower: ConnectionId,
+    ) {
+        self.block_until(|world| {
+            world.shard.queues[&QUEUE].log().replica().log().durable == world.end()
+        });
+        self.has_everything(follower);
+        answer.try_recv().unwrap().unwrap();
+    }
+
     pub(super) fn goes_down(&mut self, connection: ConnectionId) {
         let (peer, side) = (incarnation(2), Side::Accepted);
         self.shard.handle_input(ShardInput::Peer(PeerEvent::Down { peer, side, connection }));
@@ -186,7 +199,8 @@ async fn isolated_leader_redirects_clients_and_reports_appended_publishes_as_unk
     let connection = world.is_followed().await;
     let (producer, consumer) =
         (Arc::new(OutcomeRecorder::default()), Arc::new(CloseRecorder::default()));
-    assert!(world.attaches(&consumer).try_recv().unwrap().is_ok());
+    let answer = world.attaches(&consumer);
+    world.await_followed_attach(answer, connection);
     world.publishes_for(&producer, 1);
     world.goes_down(connection);
     assert_eq!(producer.sent(), [], "the publish should wait, because the follower may reconnect");
@@ -309,7 +323,8 @@ async fn detach_held_during_a_handover_survives_isolation() {
     let connection = world.is_followed().await;
     let (producer, consumer) =
         (Arc::new(OutcomeRecorder::default()), Arc::new(CloseRecorder::default()));
-    assert!(world.attaches(&consumer).try_recv().unwrap().is_ok());
+    let answer = world.attaches(&consumer);
+    world.await_followed_attach(answer, connection);
     world.with_work_queue(|queue, _, _| queue.hold_detach(ConsumerKey(1)));
     world.publishes_for(&producer, 1);
     world.goes_down(connection);

@@ -55,7 +55,18 @@ impl World {
         prefetch: u32,
         claim: Option<Claim>,
     ) {
-        let (reply, mut answered) = oneshot::channel();
+        let answer = self.request_attach(now, sink, prefetch, claim);
+        self.await_attach(answer).unwrap();
+    }
+
+    pub(super) fn request_attach(
+        &mut self,
+        now: Instant,
+        sink: Arc<dyn ConsumerSink>,
+        prefetch: u32,
+        claim: Option<Claim>,
+    ) -> AttachAnswer {
+        let (reply, answer) = oneshot::channel();
         self.shard.context.begin(now);
         self.shard.handle_input(ShardInput::Attach(AttachConsumer {
             history: None,
@@ -70,7 +81,7 @@ impl World {
             reply,
         }));
         self.shard.end_turn();
-        assert!(answered.try_recv().unwrap().is_ok());
+        answer
     }
 
     fn leader_serves(&self) -> bool {
@@ -207,7 +218,9 @@ async fn leader_accepts_no_publishes_or_settles_during_a_handover() {
     let ranges = consumer.0.lock().clone();
     assert_eq!(ranges.len(), 1, "the message should have been delivered");
 
+    let sealed_end = world.end().plus(1);
     world.hands_over();
+    assert_eq!(world.end(), sealed_end, "a handover should begin with the seal");
     world.publishes_for(&producer, 2);
     assert_eq!(producer.sent(), [(2, Some((ErrorCode::NotLeader, Outcome::NotDone)))]);
     let (queue, consumer, epoch) = (QUEUE, ConsumerKey(1), Epoch(1));
@@ -226,7 +239,7 @@ async fn leader_accepts_no_publishes_or_settles_during_a_handover() {
     };
     world.shard.handle_input(ShardInput::Settle(vec![settle]));
     world.shard.end_turn();
-    assert_eq!(world.end(), end, "nothing should be appended during a handover");
+    assert_eq!(world.end(), sealed_end, "nothing should be appended behind the seal");
 }
 
 /// A delivery may still be in a slow consumer's outbox. By the time it is written, the message
@@ -275,7 +288,7 @@ async fn deposed_leader_reports_an_appended_settle_as_unknown() {
     world.settles(1, Settlement::Ack, (1, 2));
     assert_eq!(
         (world.applied(), world.end()),
-        (Offset(2), Offset(3)),
+        (Offset(3), Offset(4)),
         "the ack should be appended but not committed"
     );
     world.reads(QueueState { epoch: Epoch(2), ..state(Some(2), &[1, 2]) }, 1);

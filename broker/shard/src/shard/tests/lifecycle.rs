@@ -292,6 +292,8 @@ async fn consumer_attaches_only_after_earlier_leases_have_expired() {
         reply,
     }));
     world.shard.end_turn();
+    // Once the log names the consumer, only the leases keep it waiting.
+    world.block_until(|world| world.shard.queues[&QUEUE].log().machine().has_logged_kind(false));
     let is_attached = || sink.0.load(std::sync::atomic::Ordering::Relaxed);
     assert!(
         !is_attached(),

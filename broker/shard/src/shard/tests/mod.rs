@@ -103,6 +103,8 @@ fn member(broker: u32) -> Member {
 
 const QUEUE: QueueId = QueueId(Uuid::from_u128(7));
 
+type AttachAnswer = oneshot::Receiver<Result<(), ErrorBody>>;
+
 /// Peer connections that record the frames sent and never reply.
 #[derive(Default)]
 struct SentFrames(
@@ -410,6 +412,24 @@ impl World {
             }
         };
         tokio::time::timeout(TIMEOUT, waits).await.expect("timed out waiting for the condition");
+    }
+
+    /// Like [`World::until`], but blocks, and leaves the shard's clock where it is.
+    fn block_until(&mut self, mut holds: impl FnMut(&World) -> bool) {
+        let deadline = Instant::now() + TIMEOUT;
+        while !holds(self) {
+            assert!(Instant::now() < deadline, "timed out waiting for the condition");
+            std::thread::sleep(Duration::from_millis(1));
+            self.shard.handle_journal_progress();
+            self.shard.end_turn();
+        }
+    }
+
+    /// Waits for a sole replica's answer to an attach. The first consumer of its kind is answered
+    /// only once its `Consumers` record has committed. That record takes one offset.
+    fn await_attach(&mut self, mut answer: AttachAnswer) -> Result<(), ErrorBody> {
+        self.block_until(|_| !answer.is_empty());
+        answer.try_recv().unwrap()
     }
 
     fn asked_for_positions(&mut self) -> PeerFrame {

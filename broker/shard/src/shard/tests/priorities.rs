@@ -59,7 +59,7 @@ async fn interleaved_messages_of_one_priority_are_read_together() {
         }
         let sink = Arc::new(DeliveryRecorder::default());
         let soon = Instant::now() + Duration::from_secs(1);
-        world.attaches_sink(soon, sink.clone(), MESSAGES as u32, None);
+        let _answer = world.request_attach(soon, sink.clone(), MESSAGES as u32, None);
         let came = || sink.0.lock().iter().map(Vec::len).sum::<usize>() as u64;
         world.in_time(|_| came() == MESSAGES).await;
         let together = sink.0.lock();

@@ -101,18 +101,19 @@ impl World {
 
     fn attaches_as(&mut self, recorder: EventRecorder, terms: ConsumerTerms) -> Arc<EventRecorder> {
         let sink = Arc::new(recorder);
-        self.attaches_claiming(ConsumerKey(1), sink.clone(), terms, None);
+        let answer = self.request_claim(ConsumerKey(1), sink.clone(), terms, None);
+        self.await_attach(answer).unwrap();
         sink
     }
 
-    fn attaches_claiming(
+    fn request_claim(
         &mut self,
         consumer: ConsumerKey,
         sink: Arc<EventRecorder>,
         terms: ConsumerTerms,
         claim: Option<Claim>,
-    ) {
-        let (reply, mut answered) = oneshot::channel();
+    ) -> AttachAnswer {
+        let (reply, answer) = oneshot::channel();
         self.at(1_000);
         self.shard.handle_input(ShardInput::Attach(AttachConsumer {
             history: None,
@@ -127,7 +128,7 @@ impl World {
             reply,
         }));
         self.shard.end_turn();
-        answered.try_recv().unwrap().unwrap();
+        answer
     }
 
     /// Sets the shard's clock to `ms` milliseconds from now.
@@ -210,7 +211,7 @@ async fn pull_returns_the_ready_messages_and_waits_only_if_asked_to() {
     let producer = Arc::new(OutcomeRecorder::default());
     world.publishes_for(&producer, 9);
     world.in_time(|_| consumer.has_received(&ConsumerEvent::Pulled(4))).await;
-    assert_eq!(consumer.sent(), [ConsumerEvent::Given(4, 5), ConsumerEvent::Pulled(4)]);
+    assert_eq!(consumer.sent(), [ConsumerEvent::Given(5, 6), ConsumerEvent::Pulled(4)]);
     producer.sent();
     world.pulls(10, true);
     world.pulls(0, false);
@@ -237,7 +238,7 @@ async fn waiting_pull_is_checked_only_when_it_is_assigned_messages() {
     world.in_time(|_| consumer.has_received(&ConsumerEvent::Pulled(1))).await;
     assert_eq!(
         (consumer.sent(), looked_at(&world)),
-        (vec![ConsumerEvent::Given(1, 2), ConsumerEvent::Pulled(1)], 0)
+        (vec![ConsumerEvent::Given(2, 3), ConsumerEvent::Pulled(1)], 0)
     );
 }
 
@@ -411,7 +412,8 @@ async fn message_being_moved_is_reported_as_settled_only_to_moving_consumers() {
         let claim = Claim { queue: QUEUE, epoch: Epoch(1), ranges };
         let terms = ConsumerTerms { moves, ..ConsumerTerms::default() };
         let consumer = Arc::new(EventRecorder::default());
-        world.attaches_claiming(ConsumerKey(key), consumer.clone(), terms, Some(claim));
+        let answer = world.request_claim(ConsumerKey(key), consumer.clone(), terms, Some(claim));
+        world.await_attach(answer).unwrap();
         assert_eq!(
             consumer.sent(),
             [ConsumerEvent::ClaimSettled(1, settled_below)],
@@ -598,14 +600,16 @@ async fn a_reject_is_not_confirmed_when_only_the_ack_of_its_turn_is_committed() 
     let ranges = vec![OffsetRange::new(Offset(1), Offset(3))];
     let claim = Some(Claim { queue: QUEUE, epoch: Epoch(1), ranges });
     let consumer = Arc::new(EventRecorder::default());
-    world.attaches_claiming(ConsumerKey(1), consumer.clone(), ConsumerTerms::default(), claim);
+    let answer =
+        world.request_claim(ConsumerKey(1), consumer.clone(), ConsumerTerms::default(), claim);
+    world.await_followed_attach(answer, connection);
 
     let settles = vec![settle(1, Settlement::Ack, (1, 2)), settle(2, Settlement::Reject, (2, 3))];
     world.shard.handle_input(ShardInput::Settle(settles));
     world.shard.end_turn();
     world.until(is_synced).await;
-    world.hears_on(PeerFrame::Durable(vec![(QUEUE, Epoch(1), Offset(4))]), connection);
-    assert_eq!((world.applied(), world.end()), (Offset(4), Offset(5)));
+    world.hears_on(PeerFrame::Durable(vec![(QUEUE, Epoch(1), Offset(5))]), connection);
+    assert_eq!((world.applied(), world.end()), (Offset(5), Offset(6)));
     assert!(!consumer.has_received(&ConsumerEvent::Settled(2)));
     world.has_everything(connection);
     assert!(consumer.has_received(&ConsumerEvent::Settled(2)));

@@ -84,7 +84,7 @@ pub(super) const fn prefetch(prefetch: u32) -> Flow {
 }
 
 /// One queue on a shard whose clock moves only when the test moves it. Nothing commits between two
-/// calls of [`Served::commit`].
+/// calls of [`Served::commit`], unless an attach waits for its `Consumers` record.
 pub(super) struct Served {
     pub world: World,
     pub queue: QueueId,
@@ -178,8 +178,8 @@ impl Served {
         flow: Flow,
         exclusive: bool,
     ) -> Result<Arc<Inbox>, ErrorCode> {
-        let (inbox, mut answer) = self.request_attach(key, (terms, flow), exclusive, None);
-        answer.try_recv().unwrap().map(|()| inbox).map_err(|error| error.code)
+        let (inbox, answer) = self.request_attach(key, (terms, flow), exclusive, None);
+        self.world.await_attach(answer).map(|()| inbox).map_err(|error| error.code)
     }
 
     /// Attaches a runner of the only link, which may have to wait.
@@ -193,7 +193,7 @@ impl Served {
         (terms, flow): (ConsumerTerms, Flow),
         exclusive: bool,
         link: Option<u64>,
-    ) -> (Arc<Inbox>, oneshot::Receiver<Result<(), ErrorBody>>) {
+    ) -> (Arc<Inbox>, AttachAnswer) {
         let (inbox, (reply, answer)) = (Arc::new(Inbox::default()), oneshot::channel());
         let attach = AttachConsumer {
             history: None,
@@ -322,6 +322,7 @@ async fn second_runner_of_a_link_does_not_overtake_the_first() {
     queue.publish(3);
     queue.commit().await;
     let first = queue.attach_link(1);
+    queue.commit().await;
     let second = queue.attach_link(2);
     assert_eq!((first.take(), second.take()), (vec![1, 2], vec![]));
     queue.detach(1);
@@ -355,11 +356,11 @@ async fn get_and_counts_see_earlier_publishes_and_requeues() {
     assert!(counts.try_recv().is_err());
     assert_eq!(inbox.completed_pulls.load(Relaxed), 0);
     queue.commit().await;
-    assert_eq!((inbox.take(), counts.try_recv().unwrap().unwrap().ready), (vec![1], 1));
-    queue.settle(1, Settlement::Return, 1);
+    assert_eq!((inbox.take(), counts.try_recv().unwrap().unwrap().ready), (vec![2], 1));
+    queue.settle(1, Settlement::Return, 2);
     queue.get(1);
     queue.commit().await;
-    assert_eq!((inbox.take(), inbox.completed_pulls.load(Relaxed)), (vec![1], 2));
+    assert_eq!((inbox.take(), inbox.completed_pulls.load(Relaxed)), (vec![2], 2));
 }
 
 #[tokio::test]
@@ -475,7 +476,7 @@ async fn relayed_consumers_alternate_while_few_messages_are_ready() {
     let inboxes = [1, 2].map(|key| queue.attach(key, PUSH, prefetch(100)));
     queue.publish(6);
     queue.commit().await;
-    assert_eq!(inboxes.map(|inbox| inbox.take()), [[1, 3, 5], [2, 4, 6]]);
+    assert_eq!(inboxes.map(|inbox| inbox.take()), [[2, 4, 6], [3, 5, 7]]);
 }
 
 /// G6: the client still holds the messages, so no consumer may receive them again.
@@ -485,11 +486,11 @@ async fn a_relay_that_reconnects_at_once_keeps_its_messages() {
     let first = queue.attach(1, PUSH, prefetch(2));
     queue.publish(2);
     queue.commit().await;
-    assert_eq!(first.take(), [1, 2]);
+    assert_eq!(first.take(), [2, 3]);
     let other = queue.attach(2, PUSH, prefetch(2));
     queue.detach(1);
     let (again, (reply, mut answer)) = (Arc::new(Inbox::default()), oneshot::channel());
-    let ranges = vec![OffsetRange::new(Offset(1), Offset(3))];
+    let ranges = vec![OffsetRange::new(Offset(2), Offset(4))];
     let claim = bellwether_protocol::client::Claim { queue: QUEUE, epoch: Epoch(1), ranges };
     let attach = AttachConsumer {
         history: None,
@@ -512,7 +513,7 @@ async fn a_relay_that_reconnects_at_once_keeps_its_messages() {
     queue.commit().await;
     assert_eq!(answer.try_recv().unwrap(), Ok(()));
     assert_eq!((again.take(), other.take()), (vec![], vec![]));
-    queue.settle(3, Settlement::Ack, 1);
+    queue.settle(3, Settlement::Ack, 2);
 }
 
 /// G1: the queue's other consumers have not found the new leader yet.
@@ -520,17 +521,14 @@ async fn a_relay_that_reconnects_at_once_keeps_its_messages() {
 async fn an_auto_delete_queue_is_not_unused_right_after_a_failover() {
     let mut queue =
         Served::new(|world| (world.lifetime.auto_delete, world.used) = (true, true)).await;
-    queue.world.reads(QueueState { epoch: Epoch(2), ..state(Some(1), &[1]) }, 1);
-    queue.commit().await;
+    queue.input(takeover::live(&[1, 2]));
+    queue.attach(1, PUSH, prefetch(1));
+    queue.fail_over().await;
+    queue.relay_answers(1);
+    // The takeover gives up broker 2, whose clients may still connect to another broker.
+    queue.input(takeover::live(&[1]));
     queue.advance(1_000);
-    let (reply, mut answer) = oneshot::channel();
-    queue.input(ShardInput::PrepareDelete {
-        queue: QUEUE,
-        if_unused: true,
-        if_empty: false,
-        reply,
-    });
-    assert_eq!(answer.try_recv().unwrap().unwrap_err().code, ErrorCode::InUse);
+    assert_eq!(queue.delete_if_unused(), Some(ErrorCode::InUse));
 }
 
 /// A broker cancels the consumers of a broken connection, and detaches them a moment later.

@@ -16,7 +16,7 @@ async fn drop_head_spares_a_burst_that_a_consumer_has_room_for() {
     let inbox = queue.attach(1, PUSH, prefetch(85));
     queue.publish(100);
     queue.commit().await;
-    assert_eq!(inbox.take(), Vec::from_iter(1..=85));
+    assert_eq!(inbox.take(), Vec::from_iter(2..=86));
     assert_eq!(queue.world.shard.queues[&QUEUE].log().machine().counts().dropped, 5);
 }
 
@@ -30,7 +30,7 @@ async fn drop_head_spares_a_bounded_backlog_for_a_blocked_consumer() {
     }
     queue.regulate(1, prefetch(u32::MAX));
     let received = inbox.take();
-    assert_eq!((received.len(), received[4_095]), (4_096 + 10, 4_096));
+    assert_eq!((received.len(), received[4_095]), (4_096 + 10, 4_097));
 }
 
 #[tokio::test]
@@ -46,9 +46,9 @@ async fn drop_head_waits_for_a_delivery_that_a_requeue_holds_up() {
         tokio::time::timeout(TIMEOUT, queue.world.wake.notified()).await.unwrap();
         queue.world.shard.handle_journal_progress();
     }
-    queue.settle(1, Settlement::Return, 1);
+    queue.settle(1, Settlement::Return, 2);
     queue.commit().await;
-    assert_eq!(inbox.take(), [1, 1, 2, 3, 4]);
+    assert_eq!(inbox.take(), [2, 2, 3, 4, 5]);
 }
 
 #[tokio::test]
@@ -61,7 +61,7 @@ async fn limit_of_zero_delivers_or_drops() {
         queue.publish(2);
         queue.get(2);
         queue.commit().await;
-        assert_eq!((pushed.take(), pulled.take(), queue.counts().0), (vec![1], vec![], 0));
+        assert_eq!((pushed.take(), pulled.take(), queue.counts().0), (vec![2], vec![], 0));
     }
 }
 
@@ -95,8 +95,8 @@ async fn ttl_of_zero_delivers_to_a_consumer_with_room_and_expires_the_rest() {
         // The commit is slow.
         queue.advance(50);
         queue.commit().await;
-        assert_eq!((pushed.take(), pulled.take(), queue.counts().0), (vec![1], vec![], 0));
-        queue.settle(1, Settlement::Return, 1);
+        assert_eq!((pushed.take(), pulled.take(), queue.counts().0), (vec![2], vec![], 0));
+        queue.settle(1, Settlement::Return, 2);
         queue.advance(100);
         queue.commit().await;
         assert_eq!(queue.world.shard.queues[&QUEUE].log().machine().counts().expired, 2);

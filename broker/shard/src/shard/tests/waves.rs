@@ -39,12 +39,18 @@ impl Leading {
     /// A leader whose consumer has received message 5, and which is holding back behind message 10.
     async fn with_delivery() -> (Leading, Arc<RecordingConsumer>) {
         let (mut leader, consumer) = (Leading::new(1).await, Arc::<RecordingConsumer>::default());
-        leader.world.attaches_sink(leader.now, consumer.clone(), 1, None);
+        leader.attach(consumer.clone());
         leader.publish(message(5));
         leader.commit().await;
-        assert_eq!(consumer.take(), ["@1 orders 5"]);
+        assert_eq!(consumer.take(), ["@2 orders 5"]);
         leader.publish(message(10));
         (leader, consumer)
+    }
+
+    /// Attaches a consumer with a prefetch of 1. Its `Consumers` record takes offset 1.
+    fn attach(&mut self, consumer: Arc<RecordingConsumer>) {
+        let answer = self.world.request_attach(self.now, consumer, 1, None);
+        self.world.await_followed_attach(answer, self.follower);
     }
 
     /// Runs a turn, and then any that the shard asks for.
@@ -60,17 +66,18 @@ impl Leading {
         self.turn(Some(ShardInput::Publish(vec![publish])));
     }
 
-    /// Settles the message at offset 1.
+    /// Settles the first message.
     fn settle(&mut self, settlement: Settlement) {
-        self.settle_at(1, settlement);
+        self.settle_nth(1, settlement);
     }
 
-    /// Settles the message at `offset`, which is also the settle's number.
-    fn settle_at(&mut self, offset: u64, settlement: Settlement) {
+    /// Settles the message with this number, counted from 1. It is also the settle's number.
+    fn settle_nth(&mut self, number: u64, settlement: Settlement) {
+        let offset = number + 1;
         self.turn(Some(ShardInput::Settle(vec![ConsumerSettle {
             queue: QUEUE,
             consumer: ConsumerKey(1),
-            number: offset,
+            number,
             epoch: Epoch(1),
             settlement,
             ranges: vec![OffsetRange::new(Offset(offset), Offset(offset + 1))],
@@ -232,7 +239,7 @@ async fn a_held_ack_is_confirmed_only_after_its_own_commit() {
     leader.settle(Settlement::Ack);
     assert_eq!(leader.world.end(), end);
     leader.commit().await;
-    assert_eq!(consumer.take(), ["@2 orders 10"]);
+    assert_eq!(consumer.take(), ["@3 orders 10"]);
     leader.commit().await;
     assert_eq!(consumer.take(), ["settled 1"]);
 }
@@ -242,7 +249,7 @@ async fn a_requeue_is_not_held() {
     let (mut leader, consumer) = Leading::with_delivery().await;
     leader.settle(Settlement::Return);
     leader.commit().await;
-    assert_eq!(consumer.take(), ["settled 1", "@1 orders 5"]);
+    assert_eq!(consumer.take(), ["settled 1", "@2 orders 5"]);
 }
 
 #[tokio::test]
@@ -304,12 +311,12 @@ async fn the_wait_for_confirmed_producers_ends_when_nothing_arrives() {
 #[tokio::test]
 async fn acks_behind_an_uncommitted_ack_share_the_next_record() {
     let (mut leader, consumer) = (Leading::new(99).await, Arc::<RecordingConsumer>::default());
-    leader.world.attaches_sink(leader.now, consumer.clone(), 1, None);
+    leader.attach(consumer.clone());
     [10, 20, 30].into_iter().for_each(|number| leader.publish(message(number)));
     leader.commit().await;
     let end = leader.world.end();
-    (1..=3).for_each(|offset| leader.settle_at(offset, Settlement::Ack));
-    assert_eq!(consumer.take(), ["@1 orders 10", "@2 orders 20", "@3 orders 30"]);
+    (1..=3).for_each(|number| leader.settle_nth(number, Settlement::Ack));
+    assert_eq!(consumer.take(), ["@2 orders 10", "@3 orders 20", "@4 orders 30"]);
     assert_eq!(leader.world.end(), end.plus(1));
     leader.commit().await;
     assert_eq!((consumer.take(), leader.world.end()), (vec!["settled 1".to_owned()], end.plus(2)));
