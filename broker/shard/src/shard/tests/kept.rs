@@ -13,7 +13,7 @@ use super::*;
 use crate::telemetry::metrics::limits::HostBytes;
 
 impl Served {
-    /// An AMQP queue that keeps four rejected messages, at offsets 1 to 4.
+    /// An AMQP queue that keeps four rejected messages, at offsets 2 to 5.
     async fn with_kept() -> Served {
         Served::with_kept_while(true).await
     }
@@ -84,7 +84,7 @@ async fn surplus_of_a_virtual_host_is_dropped_once_per_measurement() {
     for _ in 0..2 {
         assert_eq!(queue.kept_and_dropped_after(1_000).await, (2, 2));
     }
-    assert_eq!(queue.log().machine().unsettled().next().unwrap().first.0, 3);
+    assert_eq!(queue.log().machine().unsettled().next().unwrap().first.0, 4);
 }
 
 #[tokio::test]
@@ -102,7 +102,7 @@ async fn deadlines_are_logged_only_after_a_finalized_upgrade() {
     for is_finalized in [false, true] {
         let mut queue = Served::with_kept_while(is_finalized).await;
         queue.commit().await;
-        let all = OffsetRange::new(Offset(1), Offset(5));
+        let all = OffsetRange::new(Offset(2), Offset(6));
         let expected = if is_finalized { vec![all] } else { Vec::new() };
         assert_eq!(queue.log().machine().logged_as_kept(all), expected);
     }
