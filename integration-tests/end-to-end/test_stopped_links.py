@@ -19,7 +19,8 @@ class StoppedLinksTest(QueueTest):
         remote = f"--from={cls.partner.broker(1).amqp_url}"
         original = Cluster(brokers=1)
         try:
-            original.cli("link", "shovel", "far", remote, "--from-queue=outbox", "--to-queue=orders")
+            ends = "--from-queue=outbox", "--to-queue=orders"
+            original.cli("link", "shovel", "far", remote, *ends)
             original.cli("link", "shovel", "near", "--from-queue=a", "--to-queue=b")
             original.cli("queue", "declare", "shared", "--vhost=site")
             original.cli("link", "upstream", "west", f"{remote}/%2F", "--vhost=site")
@@ -65,7 +66,8 @@ class Commands(StoppedLinksTest):
         self.assertEqual(self.bodies("orders"), [])
 
         started = json.loads(self.cluster.cli("link", "start", "--all-stopped", "--json"))
-        self.assertEqual([(it["vhost"], it["name"]) for it in started], [("/", "far"), ("site", "west")])
+        names = [(it["vhost"], it["name"]) for it in started]
+        self.assertEqual(names, [("/", "far"), ("site", "west")])
         self.assert_healthy()
         self.wait_for("orders", ["order"])
         self.cluster.cli("restore", f"{self.backup}/0.json")
@@ -82,7 +84,8 @@ class Commands(StoppedLinksTest):
         original = Cluster(brokers=1)
         try:
             remote = f"--to={self.partner.broker(1).amqp_url}"
-            original.cli("link", "shovel", "out", "--from-exchange=amq.fanout", remote, "--to-queue=in")
+            ends = "--from-exchange=amq.fanout", "--to-queue=in"
+            original.cli("link", "shovel", "out", remote, *ends)
             eventually("the link runs", lambda: states(original) == {"out": "running"})
             original.cli("backup", "--all", backup)
         finally:
@@ -91,7 +94,7 @@ class Commands(StoppedLinksTest):
         self.wait_for_states(out="stopped")
         self.assertEqual(len(self.expect(200, self.http.get("/api/queues"))), 1)
         self.cluster.cli("link", "delete", "--all-stopped")
-        eventually("the backlog is gone", lambda: not self.expect(200, self.http.get("/api/queues")))
+        eventually("the backlog is gone", lambda: self.http.get("/api/queues").json == [])
 
     def test_definitions_are_restored_stopped_and_a_backup_keeps_that(self):
         self.cluster.cli("restore", f"{self.backup}/0.json")
