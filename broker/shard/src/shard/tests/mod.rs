@@ -49,6 +49,7 @@ mod write_amplification;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -194,6 +195,15 @@ impl ClockAndIds for OffsetClock {
 
     fn new_store(&self) -> StoreId {
         SystemClockAndIds.new_store()
+    }
+}
+
+/// Wakes the thread that waits in [`World::block_until`].
+struct Unpark(std::thread::Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
     }
 }
 
@@ -417,9 +427,14 @@ impl World {
     /// Like [`World::until`], but blocks, and leaves the shard's clock where it is.
     fn block_until(&mut self, mut holds: impl FnMut(&World) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
+        let wake = self.wake.clone();
+        let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
         while !holds(self) {
-            assert!(Instant::now() < deadline, "timed out waiting for the condition");
-            std::thread::sleep(Duration::from_millis(1));
+            let mut progress = std::pin::pin!(wake.notified());
+            while progress.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
+                assert!(Instant::now() < deadline, "timed out waiting for the condition");
+                std::thread::park_timeout(deadline.saturating_duration_since(Instant::now()));
+            }
             self.shard.handle_journal_progress();
             self.shard.end_turn();
         }
