@@ -16,6 +16,10 @@ fn get(subscription: &Subscription) -> JoinHandle<Result<Option<(Taken, u64)>, E
     tokio::spawn(async move { subscription.get().await })
 }
 
+fn is_close(request: &Request) -> bool {
+    matches!(request, Request::Relay(RelayRequest::Close { .. }))
+}
+
 fn is_cancel(request: &Request) -> bool {
     matches!(request, Request::Relay(RelayRequest::Regulate { flow, .. }) if flow.cancelled)
 }
@@ -106,7 +110,7 @@ async fn an_abandoned_subscribe_detaches_and_releases_its_callback() {
     let mut far = fixture.accept(2).await;
     far.request().await;
     subscribing.abort();
-    assert!(matches!(far.request().await.1, Request::DetachConsumer { .. }));
+    assert!(is_close(&far.request().await.1));
     until_idle().await;
     assert_eq!(Arc::strong_count(&fixture.woken), 1);
 }
@@ -130,15 +134,16 @@ async fn a_dropped_subscription_delivers_its_last_ack_across_a_failover() {
     assert_eq!(far.settle().await.ranges, ranges(&[(0, 1)]));
     assert!(timeout(Duration::from_secs(5), far.next()).await.is_err());
     far.send(BrokerFrame::Settled { consumer, up_to: 1 }).await;
-    assert_eq!(far.request().await.1, Request::DetachConsumer { consumer });
+    let close = RelayRequest::Close { consumer, delivered: Vec::new() };
+    assert_eq!(far.request().await.1, Request::Relay(close));
 }
 
 #[tokio::test(start_paused = true)]
 async fn close_waits_for_the_requeue_but_for_at_most_thirty_seconds() {
     let mut fixture = Fixture::new();
-    let (subscription, mut far, consumer) = fixture.attached(PUSH).await;
+    let (subscription, mut far, _) = fixture.attached(PUSH).await;
     let closing = tokio::spawn(async move { subscription.close().await });
-    while far.request().await.1 != (Request::DetachConsumer { consumer }) {}
+    while !is_close(&far.request().await.1) {}
     let (_, request) = far.request().await;
     assert!(matches!(request, Request::Relay(RelayRequest::Counts { committed: true, .. })));
     let asked = Instant::now();
