@@ -57,7 +57,7 @@ pub const TOPIC_METRICS: &[Column<TopicSample, u64>] = &[
     (
         gauge(
             "bellwether_topic_disk_limit_bytes",
-            "The same for that size and mqtt-disk-bytes-max, or 0 before an upgrade is finalized.",
+            "The same for that size and mqtt-disk-bytes-max.",
         ),
         |host| host.totals.disk_bytes_max,
     ),
