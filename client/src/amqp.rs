@@ -8,8 +8,8 @@ use bellwether_protocol::client::{
 use bellwether_protocol::names::{ExchangeName, QueueName};
 
 use crate::client::{Client, expect_done};
-use crate::declare::refuse_arguments;
 use crate::error::{DeclareError, QueryError, unexpected};
+use crate::queue_arguments::refuse_arguments;
 
 /// # Administration: AMQP declarations
 impl Client {

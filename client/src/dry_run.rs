@@ -3,8 +3,8 @@
 use bellwether_protocol::client::{DryRun, QuotaUsage, Request, Response};
 
 use crate::client::Client;
-use crate::declare::{needs_arguments, refuse_arguments, take_declaration};
 use crate::error::{CallError, ErrorCode, QueryError, unexpected};
+use crate::queue_arguments::{needs_arguments, refuse_arguments, take_declaration};
 
 /// A broker's answer to [`Client::dry_run`].
 #[derive(Clone, Debug, PartialEq, Eq)]

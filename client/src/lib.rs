@@ -114,6 +114,7 @@ mod policies;
 mod producer;
 mod properties;
 mod property_setters;
+mod queue_arguments;
 mod received;
 #[doc(hidden)]
 pub mod recovery;

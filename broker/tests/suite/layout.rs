@@ -43,7 +43,7 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// The crates outside `broker/` that every layer may use.
-const SHARED: &[&str] = &["protocol", "tls", "net", "coordinator"];
+const SHARED: &[&str] = &["protocol", "tls", "net", "text", "coordinator"];
 
 /// The crates that speak to clients or other clusters, of which the queues know nothing.
 const PROTOCOL_CRATES: &[&str] =

@@ -8,9 +8,9 @@ use bellwether_protocol::names::{ExchangeName, InvalidName, QueueName, RoutingKe
 
 use super::{Client, expect_done};
 use crate::consumer::ConsumerBuilder;
-use crate::declare::refuse_arguments;
 use crate::error::{BindError, CallError, DeclareError, DeleteError, PurgeError, unexpected};
 use crate::owned_queue::OwnedQueue;
+use crate::queue_arguments::refuse_arguments;
 
 /// A queue that only this client can consume from, as for a temporary subscription to an exchange.
 /// Any client can publish to it through any broker. AMQP calls this an exclusive queue.

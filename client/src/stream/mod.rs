@@ -21,8 +21,8 @@ pub use partitioned::{PartitionMessage, PartitionedProducer, PartitionedReader};
 pub use reader::{ReadError, Reader, ReaderBuilder, StreamMessage};
 
 use crate::client::Client;
-use crate::declare::deduplication_arguments;
 use crate::error::{CallError, ConsumeError, DeclareError, QueryError, unexpected};
+use crate::queue_arguments::deduplication_arguments;
 
 /// The options of a stream. By default it keeps every message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,0 +1,62 @@
+//! The queue options that travel as the arguments of an AMQP declaration: groups and deduplication.
+
+use bellwether_protocol::client::{AmqpDeclaration, Deduplication, QueueOptions};
+use bellwether_protocol::deduplication::{DEDUPLICATING_TYPE, DeduplicateBy, KEY_HEADER};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
+use bellwether_protocol::stream::QUEUE_TYPE_ARGUMENT;
+use serde_json::{Value, json};
+
+use crate::error::CallError;
+
+/// Whether `options` has any that only arguments can state.
+pub(crate) fn needs_arguments(options: &QueueOptions) -> bool {
+    options.group_by.is_some() || options.deduplication.is_some()
+}
+
+/// Refuses the options that the request for `what` would silently drop.
+pub(crate) fn refuse_arguments(options: &QueueOptions, what: &str) -> Result<(), CallError> {
+    if !needs_arguments(options) {
+        return Ok(());
+    }
+    let text = format!(
+        "{what} cannot have the options group_by and deduplication; omit them, or use declare_with"
+    );
+    Err(CallError::Refused(ErrorBody::not_done(ErrorCode::InvalidOption, text)))
+}
+
+/// Moves the groups and the deduplication from `options` into a declaration. Its other arguments
+/// make the queue behave like a native one.
+pub(crate) fn take_declaration(options: &mut QueueOptions) -> AmqpDeclaration {
+    let mut arguments = deduplication_arguments(options.deduplication.take().as_ref());
+    if let Some(group_by) = options.group_by.take() {
+        arguments[GROUP_BY_ARGUMENT] = group_by.to_string().into();
+    }
+    // A quorum queue has the native default delivery limit, but also priorities by default.
+    arguments[QUEUE_TYPE_ARGUMENT] = "quorum".into();
+    if options.limits.max_priority.is_none() {
+        arguments["x-ignore-priorities"] = true.into();
+    }
+    if options.dead_letters.exchange.is_some() {
+        arguments["x-dead-letter-strategy"] = "at-least-once".into();
+    }
+    AmqpDeclaration { durable: true, arguments: arguments.to_string() }
+}
+
+/// A JSON object with the arguments that turn `deduplication` on.
+pub(crate) fn deduplication_arguments(deduplication: Option<&Deduplication>) -> Value {
+    let Some(deduplication) = deduplication else { return json!({}) };
+    let mut arguments = json!({ DEDUPLICATING_TYPE: true });
+    match deduplication.key_source() {
+        Some(DeduplicateBy::Header(name)) => arguments[KEY_HEADER] = name.as_str().into(),
+        Some(DeduplicateBy::MessageId) => arguments["x-deduplicate-by"] = "message-id".into(),
+        None => {}
+    }
+    if let Some(ttl_ms) = deduplication.ttl_ms() {
+        arguments["x-cache-ttl"] = ttl_ms.into();
+    }
+    if let Some(keys) = deduplication.keys_max() {
+        arguments["x-cache-size"] = keys.into();
+    }
+    arguments
+}
