@@ -28,6 +28,7 @@ pub(super) async fn store_legacy_binding(world: &TestBroker, binding: &Binding) 
         Destination::Queue(name) => {
             let path = paths::bindings(world.catalog.queue_named(&host(), name).unwrap());
             let bytes = BindingsRecord { bindings: vec![stored], ..Default::default() }.to_bytes();
+            world.session.make_parents(&path).await.unwrap();
             match world.session.read(&path).await.unwrap() {
                 Some(document) => Write::Set { path, bytes, version: document.version },
                 None => Write::Create { path, bytes, ephemeral: false },
