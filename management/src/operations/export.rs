@@ -78,8 +78,9 @@ pub fn to_line(queue: &str, message: &BrowsedMessage) -> String {
 
 /// The message of the line with this `number`, or `None` if the line is blank.
 pub fn from_line(number: u64, line: &[u8], keeps: Keeps) -> Result<Option<Message>, String> {
+    // The file was split at the byte of a newline, which works only for UTF-8.
     let text = bellwether_text::decode(line)
-        .map_err(|error| DecodeError { line: number, ..error }.to_string())?;
+        .map_err(|_| DecodeError { encoding: "UTF-8", line: number }.to_string())?;
     let line = text.as_bytes().trim_ascii();
     if line.is_empty() {
         return Ok(None);

@@ -57,7 +57,10 @@ pub fn admit(
         is_stopped: parameter.is_stopped,
     };
     if terms.is_stopped {
-        catalog.require_finalized("a stopped link")?;
+        catalog.require_finalized("a stopped link").map_err(|mut error| {
+            error.message.push_str(", or restore with --without-links");
+            error
+        })?;
     }
     let link = match parameter.component {
         Component::Shovel => shovel::parse(host, name, &value, terms).map(Some),
