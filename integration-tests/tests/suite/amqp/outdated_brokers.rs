@@ -224,6 +224,9 @@ async fn caller_with_direct_reply_to_is_disconnected_when_its_brokers_session_en
     cluster.broker(3).resume()?;
     let end = tokio::time::timeout(TIMEOUT, caller.expect_event()).await?;
     let error = end.expect_err("the connection is closed").to_string();
-    ensure!(error.contains("direct reply-to") || error.contains("left behind"), "{error}");
+    // The resumed broker may first learn of its ended session, or of being left behind. The latter
+    // closes its connections with either of two texts.
+    let reasons = ["direct reply-to", "left behind", "cut off from its cluster"];
+    ensure!(reasons.iter().any(|reason| error.contains(reason)), "{error}");
     Ok(())
 }
