@@ -85,6 +85,132 @@ class DeadLetters(KeptTest):
         self.assertEqual(numbers, list(range(30 - len(numbers), 30)))
 
 
+class Room(KeptTest):
+    """Kept messages displace no others. Sources and targets have their leaders on several brokers."""
+
+    brokers = 3
+
+    def drain(self, queue, count):
+        return [body.decode().strip() for body in (self.take(queue) for _ in range(count))]
+
+    def take(self, queue):
+        method, _, body = self.get(queue)
+        self.channel.basic_ack(method.delivery_tag)
+        return body
+
+    def test_several_sources_fill_only_the_room_of_their_target(self):
+        sources = ("a", "b", "c", "d")
+        self.channel.exchange_declare("failures", "fanout")
+        for source in sources:
+            self.declare(source, dead_letter_exchange="failures")
+            self.reject(source, *(f"{source}{number}" for number in range(3)))
+            self.wait_for_kept(source, rejected=3)
+        self.declare("failed", max_length=8)
+        self.publish("", "failed", *["live"] * 4)
+        self.channel.queue_bind("failed", "failures")
+        self.wait_for("failed", ready=8)
+        got = self.drain("failed", 16)
+        self.assertEqual(got[:4], ["live"] * 4)
+        self.assertEqual(sorted(got[4:]), [f"{source}{number}" for source in sources for number in range(3)])
+        self.wait_for("failed", ready=0, dropped=0)
+
+    def test_they_wait_for_bytes_and_block_no_publisher(self):
+        for overflow in ("drop-head", "reject-publish"):
+            source, target = f"jobs-{overflow}", f"failed-{overflow}"
+            self.channel.exchange_declare(overflow, "fanout")
+            self.declare(source, dead_letter_exchange=overflow, max_length=1, overflow="reject-publish")
+            for number in range(3):
+                self.reject(source, f"old{number}")
+                self.wait_for_kept(source, rejected=number + 1)
+            self.declare(target, max_length_bytes=10, overflow=overflow)
+            self.publish("", target, "live")
+            self.channel.queue_bind(target, overflow)
+            self.wait_for(target, ready=2)
+            self.wait_for_kept(source, rejected=2)
+            self.publish("", source, "new")
+            self.assertEqual(self.drain(source, 1), ["new"])
+            self.assertEqual(self.drain(target, 4), ["live", "old0", "old1", "old2"])
+
+    def test_a_redrive_moves_what_fits_and_names_the_rest(self):
+        for queue, limit in (("counted", {"max_length": 4}), ("sized", {"max_length_bytes": 4_500})):
+            self.declare(queue, dead_letter_exchange="none", **limit)
+            self.reject(queue, *(f"{number:<1000}" for number in range(3)))
+            self.wait_for_kept(queue, rejected=3)
+            self.publish("", queue, *[f"{'live':<1000}"] * 3)
+            redrive = self.attempt(f"queue redrive {queue}")
+            self.assertNotEqual(redrive.returncode, 0)
+            self.assertRegex(redrive.stderr, "is full.* still keeps 2")
+            self.assertEqual(self.drain(queue, 4), ["live"] * 3 + ["0"])
+            self.cli(f"queue redrive {queue}")
+            self.assertEqual(self.drain(queue, 2), ["1", "2"])
+
+
+class Operations(KeptTest):
+    def test_a_policy_with_at_most_once_discards_only_them(self):
+        for kind in ("classic", "quorum"):
+            self.declare(kind, queue_type=kind, dead_letter_exchange="none")
+            self.reject(kind, 1, 2)
+            self.publish("", kind, "live")
+            self.wait_for_kept(kind, rejected=2)
+        policy = {"pattern": "", "definition": {"dead-letter-strategy": "at-most-once"}}
+        self.expect(201, self.http.put(f"/api/policies/{self.vhost}/discard", policy))
+        for kind in ("classic", "quorum"):
+            self.wait_for(kind, dropped=2, dead_letters_waiting=0, ready=1)
+
+    def test_a_restore_after_a_purge_stores_only_those_that_have_left(self):
+        self.declare("jobs", dead_letter_exchange="none")
+        self.reject("jobs", 1, 2, 3)
+        self.publish("", "jobs", "a", "b")
+        self.wait_for_kept("jobs", rejected=3)
+        self.cli("backup --data FILE")
+        self.cli("queue redrive jobs --max 1")
+        self.cli("queue purge jobs")
+        [warning] = self.cli("restore --data FILE")["warnings"]
+        self.assertIn("still keeps 2 messages", warning)
+        self.wait_for_kept("jobs", rejected=3)
+        self.cli("queue redrive jobs")
+        self.assertEqual(self.bodies("jobs", 5), ["a", "b", "2", "3", "1"])
+
+    def test_an_appending_restore_does_not_double_them(self):
+        self.declare("jobs", dead_letter_exchange="none")
+        self.reject("jobs", 1, 2)
+        self.publish("", "jobs", "a")
+        self.wait_for_kept("jobs", rejected=2)
+        self.cli("backup --data FILE")
+        self.cli("restore --data FILE --append")
+        self.wait_for("jobs", ready=2, dead_letters_waiting=2)
+
+    def test_a_routine_redrive_revives_nothing_that_was_rejected_from_a_dlq(self):
+        self.channel.exchange_declare("failures", "direct")
+        self.channel.exchange_declare("all", "fanout")
+        self.channel.exchange_bind("all", "failures", "failed")
+        self.declare("dlq", "all", dead_letter_exchange="none")
+        self.declare("work", dead_letter_exchange="failures", dead_letter_routing_key="failed")
+        self.reject("work", "hopeless", "fixed")
+        self.channel.basic_reject(self.get("dlq")[0].delivery_tag, requeue=False)
+        self.wait_for_kept("dlq", rejected=1)
+        self.wait_for("dlq", ready=1)
+        self.assertEqual(self.cli("queue redrive dlq")["moved"], {"work": 1})
+        self.assertIn("1 kept message stays", self.attempt("queue redrive dlq").stderr)
+        self.assertIn("redrive dlq --died-in dlq", str(self.cli("queue explain dlq")))
+        path = f"/api/bellwether/queues/{self.vhost}/dlq/redrive"
+        report = self.expect(200, self.http.post(path, {}))
+        self.assertEqual((report["moved"], report["kept_left"]), ({}, 1))
+        self.assertEqual(self.cli("queue redrive dlq --died-in dlq")["moved"], {"dlq": 1})
+        self.channel.basic_reject(self.get("dlq")[0].delivery_tag, requeue=False)
+        self.wait_for_kept("dlq", rejected=1)
+        self.assertEqual(self.expect(200, self.http.post(path, {"kept": True}))["moved"], {"dlq": 1})
+        self.assertEqual(self.counts("work")["ready"], 1)
+
+    def test_a_queue_behind_another_key_of_a_dead_letter_exchange_is_no_dlq(self):
+        self.declare("other", dead_letter_exchange="amq.direct", dead_letter_routing_key="failed")
+        self.declare("jobs", "amq.direct", "jobs", dead_letter_exchange="none")
+        self.reject("jobs", 1)
+        self.wait_for_kept("jobs", rejected=1)
+        self.assertIn("'`bellwether queue redrive jobs --vhost", str(self.cli("queue explain jobs")))
+        self.assertEqual(self.cli("queue redrive jobs")["moved"], {"jobs": 1})
+
+
 class Failover(KeptTest):
     brokers = 3
 

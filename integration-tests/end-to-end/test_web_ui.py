@@ -159,6 +159,20 @@ class WebUi(BrowserTest, QueueTest):
             self.browser.submit()
             self.expect(404, self.http.get(f"/api/queues/%2F/{segment(name)}"))
 
+    def test_the_delete_dialog_names_kept_messages_and_deletes_them(self):
+        self.declare("keeping", dead_letter_exchange="none")
+        self.publish("keeping", "first", "second")
+        order = {"count": 2, "ackmode": "reject_requeue_false", "encoding": "auto"}
+        path = "/api/queues/%2F/keeping"
+        self.expect(200, self.http.post(f"{path}/get", order))
+        eventually("both are kept", lambda: self.http.get(path).json.get("kept", {}).get("messages") == 2)
+        self.log_in()
+        self.visit("queues", "/", "keeping")
+        self.browser.click("Delete")
+        self.browser.see("dialog p", "0 messages and 2 kept messages")
+        self.browser.submit()
+        self.expect(404, self.http.get(path))
+
     def test_bind_a_queue_and_see_where_a_key_goes(self):
         self.declare("audit")
         self.log_in()

@@ -4,6 +4,7 @@ use bellwether_client::stats::{KeptStats, QueueStats};
 use bellwether_client::{Client, QueryError, QueueName};
 use serde_json::{Value, json};
 
+use super::dead_letter_queues::is_dead_letter_queue;
 use super::diagnosis::Explanation;
 use super::text::{counted, quote_for_shell};
 
@@ -19,22 +20,97 @@ pub fn to_json(kept: KeptStats) -> Value {
     })
 }
 
+/// The kept messages of a queue.
+pub async fn stats(client: &Client, queue: &QueueName) -> Result<KeptStats, QueryError> {
+    let activity = client.queue_detail(queue).await?.stats.activity;
+    Ok(activity.and_then(|activity| activity.kept).unwrap_or_default())
+}
+
 /// The number of kept messages in a queue.
 pub async fn count(client: &Client, queue: &QueueName) -> Result<u64, QueryError> {
-    let activity = client.queue_detail(queue).await?.stats.activity;
-    Ok(activity.and_then(|activity| activity.kept).map_or(0, |kept| kept.messages()))
+    Ok(stats(client, queue).await?.messages())
+}
+
+/// Whether a redrive must leave `kept` in `queue`, unless it asks for them by name. What the
+/// consumers of a dead-letter queue have rejected was given up, and the next routine redrive would
+/// send it to the workers.
+pub async fn are_given_up(
+    client: &Client,
+    queue: &QueueName,
+    kept: KeptStats,
+) -> Result<bool, QueryError> {
+    Ok(has_failures(kept) && is_dead_letter_queue(client, queue).await?)
+}
+
+pub(super) fn has_failures(kept: KeptStats) -> bool {
+    kept.rejected + kept.delivery_limit > 0
+}
+
+/// The command that returns only the kept messages, also to a dead-letter queue.
+#[must_use]
+pub fn explicit_redrive(queue: &QueueName) -> String {
+    let name = quote_for_shell(queue.as_str());
+    format!("bellwether queue redrive {name} --died-in {name}")
+}
+
+/// What the advice to redrive depends on. The default is for a queue whose broker does not say.
+#[derive(Debug, Default)]
+pub(super) struct RedriveFacts {
+    is_plain_redrive_enough: bool,
+    /// `None` if unknown, for example to a user without the monitoring tag.
+    is_finalized: Option<bool>,
+}
+
+impl RedriveFacts {
+    pub async fn gather(client: &Client, queue: &QueueStats) -> RedriveFacts {
+        let Some(kept) = queue.activity.and_then(|activity| activity.kept) else {
+            return RedriveFacts::default();
+        };
+        let (given_up, is_finalized) =
+            tokio::join!(are_given_up(client, &queue.summary.name, kept), is_finalized(client));
+        RedriveFacts {
+            is_plain_redrive_enough: matches!(given_up, Ok(false)),
+            is_finalized: is_finalized.ok(),
+        }
+    }
+
+    fn advice(&self, queue: &QueueName) -> String {
+        let command = match self.is_plain_redrive_enough {
+            true => format!("bellwether queue redrive {}", quote_for_shell(queue.as_str())),
+            false => explicit_redrive(queue),
+        };
+        let condition = match self.is_finalized {
+            Some(true) => "",
+            Some(false) => {
+                "Upgrade all brokers and run `bellwether cluster finalize-upgrade`. Then "
+            }
+            None => "Unless an upgrade has yet to be finalized, ",
+        };
+        format!(
+            "{condition}`{command}` returns the kept messages to the queue. Otherwise the queue \
+             drops them after seven days, or earlier if it runs out of room."
+        )
+    }
+}
+
+/// An upgrade awaits finalizing only once all brokers have the same version.
+async fn is_finalized(client: &Client) -> Result<bool, QueryError> {
+    let (conditions, status) =
+        tokio::try_join!(client.broker_conditions(None, 1), client.cluster_status())?;
+    let is_mixed = status.brokers.windows(2).any(|pair| pair[0].version != pair[1].version);
+    Ok(!conditions.awaits_finalizing && !is_mixed)
 }
 
 /// Adds a queue's kept messages to its diagnosis. They do not change its verdict.
-pub(super) fn add_to(explanation: &mut Explanation, queue: &QueueStats) {
+pub(super) fn add_to(explanation: &mut Explanation, queue: &QueueStats, facts: &RedriveFacts) {
     let Some(kept) = queue.activity.and_then(|activity| activity.kept) else { return };
     let exchange = queue.summary.dead_letters.exchange.as_ref().map_or("", |name| name.as_str());
-    let unroutable = format!("because exchange {exchange:?} routes them to no queue");
+    let unroutable = format!("because exchange {exchange:?} has no route to a queue");
     let causes = [
         (kept.rejected, format!("that consumers rejected, {unroutable}")),
         (kept.delivery_limit, format!("that exceeded the delivery limit, {unroutable}")),
-        (kept.delayed, format!("that are mandatory and due, {unroutable}")),
-        (kept.retries, "that repeat the key of a job which their publisher held".to_owned()),
+        (kept.delayed, format!("with the mandatory flag past the delay, {unroutable}")),
+        (kept.retries, "with the key of a job that the publisher held".to_owned()),
     ];
     for (messages, cause) in causes.into_iter().filter(|(messages, _)| *messages > 0) {
         let messages = counted(messages, "message", "messages");
@@ -43,15 +119,11 @@ pub(super) fn add_to(explanation: &mut Explanation, queue: &QueueStats) {
     if kept.messages() > kept.retries {
         explanation.advice.push(format!(
             "Declare exchange {exchange:?} if it is missing, and bind a queue with a matching key. \
-             The kept messages then arrive there."
+             The kept messages then arrive there, as far as its length limit has room."
         ));
     }
     if kept.messages() > kept.delayed {
-        explanation.advice.push(format!(
-            "`bellwether queue redrive {}` returns the kept messages to the queue. Otherwise the \
-             queue drops them after seven days, or earlier if it runs out of room.",
-            quote_for_shell(queue.summary.name.as_str())
-        ));
+        explanation.advice.push(facts.advice(&queue.summary.name));
     }
     if kept.retries > 0 {
         explanation.advice.push(super::deduplication::HOW_TO_RETRY.to_owned());

@@ -25,7 +25,9 @@ pub async fn add_to(explanation: &mut Explanation, client: &Client, facts: &Fact
     add_missing_consumer(explanation, &detail.stats);
     starvation::add_to(explanation, &detail.stats);
     deduplication::add_to(explanation, &detail.stats);
-    kept::add_to(explanation, &detail.stats);
+    let gathering = kept::RedriveFacts::gather(client, &detail.stats);
+    let redrive = tokio::time::timeout(QUERY_TIMEOUT, gathering).await.unwrap_or_default();
+    kept::add_to(explanation, &detail.stats, &redrive);
 }
 
 /// A stream keeps its messages anyway, and the broker consumes from its own queues.

@@ -4,6 +4,7 @@ pub mod balance;
 pub mod blocked_moves;
 pub mod blocked_transfers;
 pub mod conditions;
+mod dead_letter_queues;
 pub mod deduplication;
 pub mod diagnosis;
 pub mod export;

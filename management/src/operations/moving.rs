@@ -84,6 +84,17 @@ pub struct Tally {
     pub missing: BTreeMap<QueueName, u64>,
     /// Either moved or given to a consumer when the leader was lost.
     pub unknown: u64,
+    /// The kept messages that a redrive has left in a dead-letter queue.
+    pub kept_left: u64,
+}
+
+/// What a move does with the kept messages of its source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeptChoice {
+    Leave,
+    /// See [`kept::are_given_up`].
+    ReturnUnlessGivenUp,
+    Return,
 }
 
 /// Moves chosen messages out of one queue.
@@ -124,7 +135,14 @@ impl<'a, S: Supervisor> Transfer<'a, S> {
 
     /// Returns the kept messages of `queue` to it, oldest first. It takes only as many as there are
     /// at the start, because a consumer may reject them again at once.
-    pub async fn redrive_kept(&mut self, queue: &QueueName) -> Result<(), S::Error> {
+    pub async fn redrive_kept(
+        &mut self,
+        queue: &QueueName,
+        choice: KeptChoice,
+    ) -> Result<(), S::Error> {
+        if choice == KeptChoice::Leave {
+            return Ok(());
+        }
         let client = self.client;
         // Most queues have none, and need no statistics for a redrive.
         if self.supervisor.ask(queue, client.describe(queue)).await?.counts.dead_letters_waiting
@@ -132,7 +150,17 @@ impl<'a, S: Supervisor> Transfer<'a, S> {
         {
             return Ok(());
         }
-        let mut rest = self.supervisor.ask(queue, kept::count(client, queue)).await?;
+        let stats = self.supervisor.ask(queue, kept::stats(client, queue)).await?;
+        let mut rest = stats.messages();
+        // These were dead letters of other queues, whatever the topology says today.
+        let has_found_dead_letters = !self.tally.moved.is_empty() || !self.tally.missing.is_empty();
+        if choice == KeptChoice::ReturnUnlessGivenUp
+            && (has_found_dead_letters && kept::has_failures(stats)
+                || self.supervisor.ask(queue, kept::are_given_up(client, queue, stats)).await?)
+        {
+            self.tally.kept_left = rest;
+            return Ok(());
+        }
         while rest > 0 && self.left > 0 {
             let described = self.supervisor.ask(queue, client.describe(queue)).await?;
             let room = free_capacity(&described);

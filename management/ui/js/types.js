@@ -312,6 +312,7 @@
  * @property {Record<string, number>} moved
  * @property {Record<string, number>} missing
  * @property {number} unknown
+ * @property {number} kept_left
  * @property {string | null} error
  * @property {number | null} next
  * @property {number | null} until

@@ -25,6 +25,8 @@ pub(crate) struct Effective {
     retries: Option<RetryDelays>,
     pub byte_limit_counts_backlog: bool,
     pub operator_cap: Option<OperatorCap>,
+    /// A policy that the queue otherwise ignores says `at-most-once`.
+    pub drops_failures: bool,
 }
 
 impl Effective {
@@ -64,6 +66,7 @@ impl Effective {
             retries: declared.limits.retries.or(given),
             byte_limit_counts_backlog: false,
             operator_cap: None,
+            drops_failures: false,
         }
     }
 
@@ -110,7 +113,8 @@ impl Effective {
                 && settings.text(key::DEAD_LETTER_STRATEGY) != Some("at-least-once"),
             keeps_failures: has_exchange
                 && *kind != QueueType::Native
-                && !settings.has(key::DEAD_LETTER_STRATEGY),
+                && !settings.has(key::DEAD_LETTER_STRATEGY)
+                && !self.drops_failures,
             dead_letters_refused: has_exchange
                 && settings.text(key::OVERFLOW) == Some("reject-publish-dlx"),
             consumer_timeout_ms: settings.count(key::CONSUMER_TIMEOUT),

@@ -230,6 +230,7 @@ impl Policies {
             })
         });
         effective.operator_cap = operator_policy.and_then(CompiledOperatorPolicy::length_cap);
+        effective.drops_failures = target.skips_at_most_once;
         effective.settings.ignored.extend(target.skipped);
         Resolved { effective, policy, operator_policy }
     }

@@ -1,6 +1,6 @@
 //! Which policies and operator policies can apply to a queue, whatever their patterns.
 
-use bellwether_amqp::options::{Ignored, PolicySettings, QueueType};
+use bellwether_amqp::options::{Ignored, PolicySettings, QueueType, key};
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::client::ApplyTo;
 use bellwether_shard::names::QueueKind;
@@ -12,6 +12,9 @@ pub(super) struct Target<'a> {
     pub kind: QueueType,
     /// The policies that match the queue, but have a key that its type lacks.
     pub skipped: Vec<Ignored>,
+    /// One of those says `at-most-once`. RabbitMQ's classic queues lack the key because they always
+    /// behave so, and a skipped policy must still be able to ask for that.
+    pub skips_at_most_once: bool,
     type_name: &'a str,
     is_internal: bool,
 }
@@ -21,7 +24,13 @@ impl<'a> Target<'a> {
     pub fn new(declared: &QueueDefinition, type_name: &'a str) -> Target<'a> {
         let is_stream = QueueKind::of(declared.queue).is_stream();
         let kind = QueueType::of_queue(is_stream, declared.amqp.is_some(), type_name);
-        Target { kind, skipped: Vec::new(), type_name, is_internal: is_internal(declared) }
+        Target {
+            kind,
+            skipped: Vec::new(),
+            skips_at_most_once: false,
+            type_name,
+            is_internal: is_internal(declared),
+        }
     }
 
     pub fn is_among(&self, apply_to: ApplyTo) -> bool {
@@ -38,10 +47,15 @@ impl<'a> Target<'a> {
 
     /// Whether a matching policy applies. `what` and `name` identify it if it is skipped.
     pub fn accepts(&mut self, what: &str, name: &str, settings: &PolicySettings) -> bool {
-        let Some(key) = settings.foreign_key(self.kind) else {
+        let Some(foreign) = settings.foreign_key(self.kind) else {
             return settings.concerns(self.kind);
         };
-        let reason = format!("it sets {key}, which {} queues lack", self.type_name);
+        let mut reason = format!("it sets {foreign}, which {} queues lack", self.type_name);
+        let strategy = settings.settings.text(key::DEAD_LETTER_STRATEGY);
+        if self.kind == QueueType::Classic && strategy == Some("at-most-once") {
+            self.skips_at_most_once = true;
+            reason.push_str("; only its at-most-once counts");
+        }
         self.skipped.push(Ignored { name: format!("{what} {name}"), reason });
         false
     }

@@ -9,7 +9,7 @@ use bellwether_client::admin::BrowsedMessage;
 use bellwether_client::{Client, Headers, QueueName};
 use bellwether_management::operations::kept;
 use bellwether_management::operations::moving::{
-    ARRIVAL_TIMEOUT, Death, POLL_INTERVAL, REASONS, Tally, Transfer,
+    ARRIVAL_TIMEOUT, Death, KeptChoice, POLL_INTERVAL, REASONS, Tally, Transfer,
 };
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
@@ -80,13 +80,14 @@ impl MoveArgs {
 #[command(after_help = MOVE_AFTER_HELP)]
 pub struct RedriveArgs {
     /// Dead-letter queue to take the messages from. Without a filter, the queue also gets back the
-    /// messages that it keeps
+    /// messages that it keeps, unless it is another queue's dead-letter queue
     #[arg(value_name = "QUEUE")]
     source: QueueName,
     /// Redrive only messages dead-lettered for this reason
     #[arg(long, value_name = "REASON", value_parser = REASONS)]
     reason: Option<String>,
-    /// Redrive only messages dead-lettered from this queue
+    /// Redrive only messages dead-lettered from this queue. The source's own name selects its kept
+    /// messages
     #[arg(long, value_name = "QUEUE")]
     died_in: Option<QueueName>,
     /// Send each message to the queue that first dead-lettered it, instead of the most recent one
@@ -127,7 +128,7 @@ pub async fn run_move(client: &Client, args: &MoveArgs, json: bool) -> Result<()
         let action = format!("moved to {destination}, unless still scheduled");
         return Box::pin(remove::preview(client, &args.from, filter, *max, &action, json)).await;
     }
-    move_messages(client, &args.from, &args.pace, false, json, to).await
+    move_messages(client, &args.from, &args.pace, KeptChoice::Leave, json, to).await
 }
 
 /// Runs `queue redrive`.
@@ -143,17 +144,21 @@ pub async fn run_redrive(client: &Client, args: &RedriveArgs, json: bool) -> Res
         (is_wanted && death.queue != args.source).then_some(death.queue)
     };
     // Kept messages cannot be browsed, so no filter could tell them apart.
-    let with_kept = args.reason.is_none()
-        && args.pace.filter == FilterArgs::default()
-        && args.died_in.as_ref().is_none_or(|queue| *queue == args.source);
-    move_messages(client, &args.source, &args.pace, with_kept, json, to).await
+    let is_filtered = args.reason.is_some() || args.pace.filter != FilterArgs::default();
+    let kept = match &args.died_in {
+        _ if is_filtered => KeptChoice::Leave,
+        None => KeptChoice::ReturnUnlessGivenUp,
+        Some(queue) if *queue == args.source => KeptChoice::Return,
+        Some(_) => KeptChoice::Leave,
+    };
+    move_messages(client, &args.source, &args.pace, kept, json, to).await
 }
 
 async fn move_messages(
     client: &Client,
     from: &QueueName,
     pace: &MoveOptions,
-    with_kept: bool,
+    kept: KeptChoice,
     json: bool,
     to: impl Fn(&Headers) -> Option<QueueName>,
 ) -> Result<(), Failure> {
@@ -162,8 +167,8 @@ async fn move_messages(
     let mover = signals.interruptible(mover).await?;
     let mut transfer = Transfer::new(client, mover, pace.max, Terminal::new(signals, pace.rate));
     let mut done = scan(client, &mut transfer, from, &pace.filter, to).await;
-    if with_kept && done.is_ok() {
-        done = transfer.redrive_kept(from).await;
+    if done.is_ok() {
+        done = transfer.redrive_kept(from, kept).await;
     }
     let Transfer { mover, supervisor, tally, .. } = transfer;
     let Terminal { mut signals, bar, .. } = supervisor;
@@ -232,7 +237,15 @@ fn missing_destination_error(from: &QueueName, missing: &BTreeMap<QueueName, u64
 }
 
 fn print_report(from: &QueueName, tally: &Tally, json: bool) -> Result<(), Failure> {
-    let Tally { moved, unknown, .. } = tally;
+    let Tally { moved, unknown, kept_left, .. } = tally;
+    if *kept_left > 0 {
+        print_notice(&format!(
+            "{} in place, because {from} is a dead-letter queue and its consumers have given up on \
+             what it keeps. `{}` returns the kept messages to it",
+            counted(*kept_left, "kept message stays", "kept messages stay"),
+            kept::explicit_redrive(from)
+        ));
+    }
     if json {
         let to: serde_json::Map<_, _> =
             moved.iter().map(|(queue, messages)| (queue.to_string(), json!(messages))).collect();

@@ -16,6 +16,7 @@ use super::live_publishers::LivePublishers;
 use super::preflight::Target;
 use super::progress::Progress;
 use super::read::Part;
+use super::still_kept::StillKept;
 use crate::{Console, Failure};
 
 /// Imports what the paused `targets` lack.
@@ -60,8 +61,11 @@ struct Importer {
     page_bytes: usize,
     /// The messages that the queue has.
     stored: u64,
-    /// The messages of the pages so far.
+    /// The messages of the pages so far, without those in `still_kept`.
     read: u64,
+    /// The same, with them.
+    position: u64,
+    still_kept: StillKept,
     /// Read before the first page of keys.
     live_publishers: Option<LivePublishers>,
 }
@@ -94,6 +98,8 @@ impl Importer {
             page_bytes: target.page_bytes,
             stored,
             read: 0,
+            position: 0,
+            still_kept: progress.queues[&begin.name].still_kept.clone(),
             live_publishers: None,
         })
     }
@@ -106,7 +112,10 @@ impl Importer {
         self.queue.import_keys(live.leave_out(page)).await
     }
 
-    async fn send(&mut self, mut page: SavedPage) -> Result<(), Failure> {
+    async fn send(&mut self, page: SavedPage) -> Result<(), Failure> {
+        let position = self.position;
+        self.position += page.count();
+        let mut page = self.still_kept.leave_out(page, position);
         self.read += page.count();
         while self.stored < self.read {
             page.skip(page.count() - (self.read - self.stored));

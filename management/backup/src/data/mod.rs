@@ -17,6 +17,7 @@ mod read;
 mod republish;
 mod restore;
 mod save;
+mod still_kept;
 #[cfg(test)]
 mod tests;
 mod unreadable;

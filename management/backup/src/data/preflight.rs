@@ -15,6 +15,7 @@ use super::contents::{Contents, SavedQueue, Volume};
 use super::now_ms;
 use super::progress::{Progress, QueueProgress};
 use super::republish::Route;
+use super::still_kept::{StillKept, count_kept};
 use crate::Failure;
 
 /// A queue that accepts its part of the backup.
@@ -71,7 +72,8 @@ pub async fn check_existing_queues(client: &Client, found: &Contents) -> Result<
             ) => continue,
             there => there.map_err(|error| Failure::NotDone(format!("queue {name}: {error}")))?,
         };
-        if let Some((what, remedy)) = obstacle(saved, &there) {
+        let kept = count_kept(client, saved, &there).await?;
+        if let Some((what, remedy)) = obstacle(saved, &there, kept) {
             return Err(Failure::NotDone(format!(
                 "nothing was restored: queue {name} in virtual host {host} holds {what}. {remedy}"
             )));
@@ -98,13 +100,18 @@ impl Preflight<'_> {
     ) -> Result<BTreeMap<String, Target>, Failure> {
         self.progress.check_writable()?;
         let mut targets = BTreeMap::new();
+        let mut keeping = BTreeMap::new();
         for (name, there) in there {
             let saved = &found.queues[&name];
             let outline = match self.progress.imports {
                 true => Some(QueueBackup::new(self.client, &there.queue).outline().await?),
                 false => None,
             };
-            let is_new = self.begin(saved, &there, outline.as_ref())?;
+            let kept = count_kept(self.client, saved, &there).await?;
+            let is_new = self.begin(saved, &there, kept, outline.as_ref())?;
+            if is_new && kept > 0 && self.progress.imports {
+                keeping.insert(name.clone(), there.clone());
+            }
             let route = self.route(saved, &there).await?;
             self.dry_run(saved, &there, Volume::default()).await?;
             // A restore that has begun had its space checked then. A stream is never full.
@@ -114,8 +121,21 @@ impl Preflight<'_> {
             let page_bytes = outline.map_or(PAGE_BYTES, |it| it.page_bytes_max as usize);
             targets.insert(name, Target { queue: there.queue, route, page_bytes });
         }
-
+        for (name, still_kept) in StillKept::find(self.client, found, &keeping).await? {
+            self.leave_out(&name, still_kept);
+        }
         Ok(targets)
+    }
+
+    fn leave_out(&mut self, name: &str, still_kept: StillKept) {
+        let Some(begun) = self.progress.queues.get_mut(name) else { return };
+        if !still_kept.is_empty() {
+            self.warnings.push(format!(
+                "queue {name} still keeps {} of the backup, which the restore does not store again",
+                counted(still_kept.count(), "message", "messages")
+            ));
+        }
+        begun.still_kept = still_kept;
     }
 
     /// Notes where the restore of a queue begins. Returns `false` if an earlier run did.
@@ -123,6 +143,7 @@ impl Preflight<'_> {
         &mut self,
         saved: &SavedQueue,
         there: &Described,
+        kept: u64,
         outline: Option<&QueueOutline>,
     ) -> Result<bool, Failure> {
         let Described { queue, counts } = there;
@@ -139,7 +160,7 @@ impl Preflight<'_> {
                 return Err(refused(there, &why));
             }
             None if self.append => {}
-            None => check_empty(saved, there)?,
+            None => check_empty(saved, there, kept)?,
         }
         // A stream's offsets count only its messages.
         let from = if is_stream(there) { counts.enqueued } else { counts.high_watermark.0 };
@@ -151,6 +172,7 @@ impl Preflight<'_> {
             gone_before: counts.gone(),
             confirmed: 0,
             finished: false,
+            still_kept: StillKept::default(),
             keeps_offsets: match outline {
                 Some(outline) => self.keeps_offsets(first, there, outline)?,
                 None => false,
@@ -281,8 +303,8 @@ impl Preflight<'_> {
     }
 }
 
-fn check_empty(saved: &SavedQueue, there: &Described) -> Result<(), Failure> {
-    let Some((what, remedy)) = obstacle(saved, there) else { return Ok(()) };
+fn check_empty(saved: &SavedQueue, there: &Described, kept: u64) -> Result<(), Failure> {
+    let Some((what, remedy)) = obstacle(saved, there, kept) else { return Ok(()) };
     let why = format!(
         " holds {what}. {remedy}, select other queues with --queue, or pass --append to add the \
          backup's messages after them"
@@ -290,10 +312,10 @@ fn check_empty(saved: &SavedQueue, there: &Described) -> Result<(), Failure> {
     Err(refused(there, &why))
 }
 
-/// What the queue holds if that keeps a restore out, and the remedy.
-fn obstacle(saved: &SavedQueue, there: &Described) -> Option<(String, &'static str)> {
+/// What the queue holds if that keeps a restore out, and the remedy. Its `kept` messages never do.
+fn obstacle(saved: &SavedQueue, there: &Described, kept: u64) -> Option<(String, &'static str)> {
     let held = there.counts.ready + there.counts.delivered;
-    let dead = there.counts.dead_letters_waiting;
+    let dead = there.counts.dead_letters_waiting.saturating_sub(kept);
     let what = match held {
         0 if dead == 0 || saved.leaving.messages == 0 => return None,
         0 => counted(dead, "dead letter", "dead letters"),

@@ -11,6 +11,7 @@ use bellwether_protocol::deduplication::RESTORE_PRODUCER_PREFIX;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::still_kept::StillKept;
 use super::write::sync_parent_dir;
 use crate::Failure;
 
@@ -59,6 +60,9 @@ pub struct QueueProgress {
     /// Whether the queue is a stream that gets its saved offsets and cursors.
     #[serde(default)]
     pub keeps_offsets: bool,
+    /// The saved messages that an import leaves out.
+    #[serde(default, skip_serializing_if = "StillKept::is_empty")]
+    pub still_kept: StillKept,
 }
 
 impl Progress {
@@ -241,6 +245,7 @@ mod tests {
             confirmed: 100,
             finished: false,
             keeps_offsets: false,
+            still_kept: StillKept::default(),
         };
         first.queues.insert("orders".into(), queue.clone());
         first.save().unwrap();
@@ -271,6 +276,7 @@ mod tests {
             confirmed: 50,
             finished: false,
             keeps_offsets: false,
+            still_kept: StillKept::default(),
         };
         first.queues.insert(a.clone(), half.clone());
         first.queues.insert(b.clone(), half.clone());

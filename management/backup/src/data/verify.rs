@@ -172,7 +172,7 @@ async fn count(
     let stored = counts.enqueued.saturating_sub(known.enqueued_before);
     let gone = counts.gone().saturating_sub(known.gone_before)
         + counts.dead_letters_waiting.saturating_sub(leaving);
-    if stored >= end.messages && gone > 0 {
+    if stored + known.still_kept.count() >= end.messages && gone > 0 {
         return Ok(Verdict::Count);
     }
     Err(Failure::NotDone(format!(

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{BASIS_EXAMPLE, chosen_offsets, from_leader, parse};
 use crate::api::input::{Fields, Segments};
 use crate::api::{Route, scope};
-use crate::operations::moving::{BATCH_MAX, Death, REASONS, Supervisor, Transfer};
+use crate::operations::moving::{BATCH_MAX, Death, KeptChoice, REASONS, Supervisor, Transfer};
 use crate::{ApiError, Caller};
 
 /// A request starts no further batch after this time.
@@ -29,6 +29,9 @@ struct Order {
     destination: Option<String>,
     /// For a redrive.
     reason: Option<String>,
+    /// For a redrive: return the kept messages even to a dead-letter queue.
+    #[serde(default)]
+    kept: bool,
     max: Option<u64>,
     #[serde(default)]
     from: u64,
@@ -69,6 +72,8 @@ struct Report {
     missing: BTreeMap<String, u64>,
     /// Messages that were either moved or given to a consumer when the leader was lost.
     unknown: u64,
+    /// The kept messages that a redrive has left in a dead-letter queue.
+    kept_left: u64,
     /// Why the move stopped early.
     error: Option<String>,
     /// The `from` of the next request, unless the move is over.
@@ -80,7 +85,7 @@ struct Report {
 pub(super) fn routes() -> Vec<Route> {
     let report = json!({
         "moved": { "orders": 1000 }, "missing": {}, "unknown": 0, "error": "queue orders is full",
-        "next": 1001, "until": 5000,
+        "kept_left": 0, "next": 1001, "until": 5000,
     });
     let moves = "Move ready messages to another queue: either the chosen `offsets`, or a range. \
                  Repeat a range with `from` = `next` until that is null";
@@ -96,22 +101,27 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .returns(report.clone()),
         Route::post("/api/bellwether/queues/{vhost}/{name}/redrive", redrive, redrives)
-            .body(json!({ "reason": "rejected", "max": 10, "from": 0, "until": 5000 }), &[])
+            .body(
+                json!({ "reason": "rejected", "kept": false, "max": 10, "from": 0, "until": 5000 }),
+                &[],
+            )
             .returns(report),
     ]
 }
 
 async fn move_to(caller: Caller, path: Segments, body: Fields) -> Result<Json<Report>, ApiError> {
     let (name, order): (_, Order) = (path.get("name"), parse(&body)?);
-    let (Some(to), None) = (&order.destination, &order.reason) else {
-        return Err(ApiError::bad_request("a move needs a destination, and takes no reason"));
+    let (Some(to), None, false) = (&order.destination, &order.reason, order.kept) else {
+        return Err(ApiError::bad_request(
+            "a move needs a destination, and takes no reason or kept",
+        ));
     };
     if *to == name {
         return Err(ApiError::bad_request("the destination must differ from the source queue"));
     }
     let (client, to) = (scope::client(&caller, &path).await?, QueueName::new(to)?);
     from_leader(to.as_str(), client.describe(&to)).await?;
-    run(&client, name, &order, false, |_| Some(to.clone())).await
+    run(&client, name, &order, KeptChoice::Leave, |_| Some(to.clone())).await
 }
 
 async fn redrive(caller: Caller, path: Segments, body: Fields) -> Result<Json<Report>, ApiError> {
@@ -130,14 +140,20 @@ async fn redrive(caller: Caller, path: Segments, body: Fields) -> Result<Json<Re
     };
     // A range names chosen messages, or continues a request that has taken the kept ones.
     let with_kept = reason.is_none() && order.from == 0 && order.until.is_none();
-    run(&scope::client(&caller, &path).await?, name, &order, with_kept, origin).await
+    let kept = match (with_kept, order.kept) {
+        (true, true) => KeptChoice::Return,
+        (true, false) => KeptChoice::ReturnUnlessGivenUp,
+        (false, false) => KeptChoice::Leave,
+        (false, true) => return Err(ApiError::bad_request("'kept' takes no reason and no range")),
+    };
+    run(&scope::client(&caller, &path).await?, name, &order, kept, origin).await
 }
 
 async fn run(
     client: &Client,
     source: &str,
     order: &Order,
-    with_kept: bool,
+    kept: KeptChoice,
     destination: impl Fn(&BrowsedMessage) -> Option<QueueName>,
 ) -> Result<Json<Report>, ApiError> {
     let choice = order.choice()?;
@@ -156,8 +172,8 @@ async fn run(
         }
         None => scan(client, &mut transfer, source, order, destination, &mut report).await,
     };
-    if with_kept && outcome.is_ok() {
-        outcome = transfer.redrive_kept(&QueueName::new(source)?).await;
+    if outcome.is_ok() {
+        outcome = transfer.redrive_kept(&QueueName::new(source)?, kept).await;
     }
     let Transfer { mover, tally, .. } = transfer;
     mover.close().await;
@@ -170,6 +186,7 @@ async fn run(
     report.moved = by_name(tally.moved);
     report.missing = by_name(tally.missing);
     report.unknown = tally.unknown;
+    report.kept_left = tally.kept_left;
     Ok(Json(report))
 }
 

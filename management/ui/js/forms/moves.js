@@ -2,7 +2,7 @@
 
 import { notice } from "../components/blocks.js";
 import { openDialog } from "../components/dialog.js";
-import { fields, read, selectField, textField } from "../components/fields.js";
+import { checkbox, fields, read, selectField, textField } from "../components/fields.js";
 import { previewList } from "../components/message.js";
 import { name } from "../components/text.js";
 import { api, send } from "../core/api.js";
@@ -72,7 +72,7 @@ export function openRedrive(queue, message) {
         amount(queue.messages_ready, "ready message"),
         " leaves this queue and returns to the queue that last dead-lettered it.",
         queue.kept
-          ? ` Unless you choose a reason, this queue also gets back its ${counted(queue.kept.messages, "kept message")}.`
+          ? ` Unless you choose a reason, or this is a dead-letter queue, it also gets back its ${counted(queue.kept.messages, "kept message")}.`
           : "",
       ];
   openDialog({
@@ -83,11 +83,16 @@ export function openRedrive(queue, message) {
     body: () => [
       h("p", null, explanation),
       !message && fields(selectField("Reason", "reason", REASONS), maxField()),
+      !message &&
+        queue.kept &&
+        checkbox("Return the kept messages even to a dead-letter queue", "kept", false),
       move.progress(),
     ],
     action: "Redrive",
-    submit: (submission) =>
-      move.run({ reason: read(submission.form, "reason") || null }, submission),
+    submit: (submission) => {
+      const { form } = submission;
+      return move.run({ reason: read(form, "reason") || null, kept: form.has("kept") }, submission);
+    },
   });
 }
 
@@ -135,7 +140,8 @@ class Move {
         const report = await send("POST", this.#path, { ...order, ...range, max: left });
         reports.push(report);
         if (report.next === null) break;
-        range = { from: report.next, until: report.until ?? report.next };
+        // Only the first request takes the kept messages.
+        range = { from: report.next, until: report.until ?? report.next, kept: false };
         this.#moved = total(reports, "moved");
         redraw();
       }
@@ -178,8 +184,12 @@ function outcome(reports) {
     total(reports, "missing"),
     reports.at(-1)?.error,
   ];
+  const keptLeft = reports[0]?.kept_left ?? 0;
   const done =
-    moved > 0 ? `Moved ${counted(moved, "message")} to ${names("moved")}.` : "Nothing was moved.";
+    (moved > 0
+      ? `Moved ${counted(moved, "message")} to ${names("moved")}.`
+      : "Nothing was moved.") +
+    (keptLeft > 0 ? ` ${counted(keptLeft, "kept message")} stayed in this dead-letter queue.` : "");
   const problems = [
     missing > 0 &&
       `${counted(missing, "message")} stayed because the destination no longer exists: ${names("missing")}.`,

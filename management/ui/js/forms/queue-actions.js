@@ -5,7 +5,7 @@ import { muted, name } from "../components/text.js";
 import { api, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, counted, sentence } from "../core/format.js";
-import { storedMessages } from "./queues.js";
+import { deletedMessages, storedMessages } from "./queues.js";
 
 /** @import { ActionResult, Queue } from "../types.js" */
 
@@ -45,7 +45,10 @@ export function confirmAction(action, queues) {
   let left = queues;
   openDialog({
     title: `${sentence(action)} ${counted(queues.length, "queue")}?`,
-    body: () => [h("p", null, text), h("ul.body", { tabindex: 0 }, left.map(line))],
+    body: () => {
+      const lines = left.map((queue) => line(queue, action === "delete"));
+      return [h("p", null, text), h("ul.body", { tabindex: 0 }, lines)];
+    },
     action: sentence(action),
     danger,
     submit: async () => {
@@ -53,7 +56,7 @@ export function confirmAction(action, queues) {
         vhost: queue.vhost,
         name: queue.name,
         // If the user was told that nothing would be lost, the broker makes sure of it.
-        if_empty: action === "delete" && storedMessages(queue) === 0,
+        if_empty: action === "delete" && deletedMessages(queue) === 0,
       }));
       /** @type {ActionResult[]} */
       const results = await send("POST", api("bellwether", "queue-actions"), {
@@ -68,14 +71,18 @@ export function confirmAction(action, queues) {
   });
 }
 
-/** @param {Queue} queue */
-function line(queue) {
+/**
+ * @param {Queue} queue
+ * @param {boolean} withKept
+ */
+function line(queue, withKept) {
   const messages = storedMessages(queue);
+  const kept = withKept && queue.kept ? ` and ${counted(queue.kept.messages, "kept message")}` : "";
   return h(
     "li.row.spread",
     null,
     h("span", null, name(queue.name), queue.vhost !== "/" && muted(" in ", name(queue.vhost))),
-    muted(messages === null ? "unknown length" : counted(messages, "message")),
+    muted(messages === null ? "unknown length" : counted(messages, "message") + kept),
   );
 }
 

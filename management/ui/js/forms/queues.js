@@ -189,7 +189,7 @@ export function confirmPurge(queue) {
 }
 
 /**
- * All the messages that a deletion removes, if their number is known.
+ * The messages other than kept ones, if their number is known.
  * @param {import("../types.js").Lengths} lengths
  */
 export function storedMessages({ messages, messages_delayed, messages_retained }) {
@@ -197,10 +197,19 @@ export function storedMessages({ messages, messages_delayed, messages_retained }
   return messages + (messages_delayed ?? 0) + (messages_retained ?? 0);
 }
 
+/**
+ * All the messages that a queue's deletion removes, if their number is known.
+ * @param {Queue} queue
+ */
+export function deletedMessages(queue) {
+  const stored = storedMessages(queue);
+  return stored === null ? null : stored + (queue.kept?.messages ?? 0);
+}
+
 /** @param {Queue} queue */
 export function confirmDeleteQueue(queue) {
   // If the user was told that nothing would be lost, the broker makes sure of it.
-  const guard = storedMessages(queue) === 0 ? "?if-empty=true" : "";
+  const guard = deletedMessages(queue) === 0 ? "?if-empty=true" : "";
   openDialog({
     title: ["Delete queue ", name(queue.name), "?"],
     body: () =>
@@ -209,8 +218,9 @@ export function confirmDeleteQueue(queue) {
         null,
         "This permanently deletes the queue in virtual host ",
         name(queue.vhost),
-        " with its bindings and ",
+        queue.kept ? " with its bindings, " : " with its bindings and ",
         amount(storedMessages(queue), "message"),
+        queue.kept ? [" and ", amount(queue.kept.messages, "kept message")] : null,
         ", and cancels ",
         amount(queue.consumers, "consumer"),
         ".",

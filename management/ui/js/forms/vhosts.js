@@ -40,7 +40,7 @@ export function confirmDeleteVhost(vhost) {
         amount(vhost.object_totals?.queues, "queue"),
         " with ",
         amount(messages, "message"),
-        ", and its exchanges, policies, permissions, MQTT sessions and retained messages. Its connections are closed.",
+        ", any kept messages, and its exchanges, policies, permissions, MQTT sessions and retained messages. Its connections are closed.",
       ),
       textField("Type its name to confirm", "name", { required: true }),
     ],
