@@ -50,6 +50,7 @@ fn environment(process: &Process, cluster: &Cluster, store: StoreId) -> Environm
         cluster.catalog(),
         Arc::new(cluster.shards.clone()),
         cluster.peers.clone(),
+        cluster.relay.clone(),
         &process.tracker,
         process.stop.clone(),
     );

@@ -14,6 +14,7 @@ mod departure;
 mod forwarder;
 mod moved;
 mod refused;
+mod rooms;
 mod router;
 mod subscribers;
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::message::Message;
 use bellwether_shard::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use bellwether_shard::shard::dead_letter_port::{
     DeadLetterPort, DeadLetterRoute, DeadMessages, SourceQueue, SourceStatus, TransferRequest,
@@ -15,8 +16,10 @@ use tokio_util::task::TaskTracker;
 
 use super::departure::Departure;
 use super::forwarder::Forwarder;
+use super::rooms::Rooms;
 use super::x_death::{headers, is_cycle};
 use crate::metadata::Catalog;
+use crate::relay::Relay;
 
 /// Maximum requests waiting for the forwarder. Backlogs may fill only half of the mailbox.
 const MAILBOX_TRANSFERS_MAX: usize = 256;
@@ -25,6 +28,7 @@ const MAILBOX_TRANSFERS_MAX: usize = 256;
 pub struct DeadLetterRouter {
     catalog: Catalog,
     mailbox: mpsc::Sender<TransferRequest>,
+    rooms: Rooms,
 }
 
 impl DeadLetterRouter {
@@ -33,13 +37,15 @@ impl DeadLetterRouter {
         catalog: Catalog,
         shards: Arc<dyn ShardPort>,
         peers: Arc<dyn PeerPort>,
+        relay: Relay,
         tracker: &TaskTracker,
         stop: CancellationToken,
     ) -> Arc<DeadLetterRouter> {
         let (mailbox, letters) = mpsc::channel(MAILBOX_TRANSFERS_MAX);
+        let rooms = Rooms::new(catalog.clone(), relay, shards.clone());
         let forwarder = Forwarder::new(catalog.clone(), shards, peers);
         tracker.spawn(forwarder.run(letters, stop));
-        Arc::new(DeadLetterRouter { catalog, mailbox })
+        Arc::new(DeadLetterRouter { catalog, mailbox, rooms })
     }
 }
 
@@ -58,6 +64,18 @@ impl DeadLetterPort for DeadLetterRouter {
     fn submit(&self, letters: TransferRequest) -> bool {
         let fits = letters.backlog.is_none() || self.mailbox.capacity() > MAILBOX_TRANSFERS_MAX / 2;
         fits && self.mailbox.try_send(letters).is_ok()
+    }
+
+    fn limited_among(&self, targets: &[QueueId]) -> Vec<QueueId> {
+        targets.iter().copied().filter(|target| self.rooms.is_limited(*target)).collect()
+    }
+
+    fn has_room(&self, targets: &[QueueId], now_ms: u64) -> bool {
+        self.rooms.has_room(targets, now_ms)
+    }
+
+    fn take_room(&self, targets: &[QueueId], messages: &[Message], now_ms: u64) -> usize {
+        self.rooms.take(targets, messages, now_ms)
     }
 
     fn source_status(&self, source: QueueId) -> SourceStatus {

@@ -10,7 +10,7 @@ use bellwether_log::{Batch, Record, RemovalReason, TargetProgress, Transfer, Tra
 use bellwether_protocol::deduplication::{Marker, Sender};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, QueueId, Seq};
-use bellwether_protocol::message::MessageBlock;
+use bellwether_protocol::message::{Message, MessageBlock};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
 use crate::telemetry::memory::MemoryCharge;
@@ -189,6 +189,22 @@ pub trait DeadLetterPort: Send + Sync {
     /// Starts a transfer. The result arrives as [`crate::shard::input::ShardInput::TransferFinished`].
     /// Returns `false` if too many transfers are pending.
     fn submit(&self, letters: TransferRequest) -> bool;
+
+    /// Those of `targets` whose length limit kept messages must respect.
+    fn limited_among(&self, _targets: &[QueueId]) -> Vec<QueueId> {
+        Vec::new()
+    }
+
+    /// Whether all these limited targets are known to have room. Does not block: the port asks them
+    /// in the background, so call it again. `now_ms` is the cluster time.
+    fn has_room(&self, _targets: &[QueueId], _now_ms: u64) -> bool {
+        false
+    }
+
+    /// Takes that room for as many of the first `messages` as fit, and returns their number.
+    fn take_room(&self, _targets: &[QueueId], _messages: &[Message], _now_ms: u64) -> usize {
+        0
+    }
 
     /// What this broker's catalog knows of a queue that has sent transfers.
     fn source_status(&self, _source: QueueId) -> SourceStatus {

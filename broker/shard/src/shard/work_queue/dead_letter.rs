@@ -9,6 +9,7 @@ mod backlogs;
 mod fallback;
 mod kept;
 mod reader;
+mod release;
 mod routing;
 mod stalls;
 

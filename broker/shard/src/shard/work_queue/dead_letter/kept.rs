@@ -10,6 +10,7 @@ use bellwether_journal::Headroom;
 use bellwether_log::{Record, TransferRun};
 use bellwether_protocol::client::BacklogResponse;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::OffsetRange;
 use bellwether_queue::KeptBounds;
 
 use crate::shard::context::ShardContext;
@@ -29,7 +30,7 @@ const DROP_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// What a queue keeps while the broker is short of memory for indexes.
 const SCARCE_MEMORY_MESSAGES_MAX: u64 = 1_000;
 
-/// A request that waits until no transfer is in progress.
+/// A request that waits until no transfer is in progress, and the queue has room.
 #[derive(Debug)]
 struct Redrive {
     max: u64,
@@ -84,9 +85,11 @@ impl KeptMessages {
         }
         if self.redrive.as_ref().is_some_and(|redrive| redrive.until <= now) {
             let text = format!(
-                "queue {} cannot take its kept messages back now, because it is full or a backup is \
-                 running; consume from it or wait, then try again",
-                log.name()
+                "queue {} cannot take more kept messages back now, because it is full or a backup \
+                 is running, and still keeps {}; consume from it, raise its length limit or wait, \
+                 then try again",
+                log.name(),
+                log.machine().kept_stats().messages()
             );
             self.refuse_redrive(&ErrorBody::not_done(ErrorCode::InUse, text));
         }
@@ -100,8 +103,11 @@ impl KeptMessages {
         }
         // Earlier redriven messages must arrive first, so that a full queue holds up one batch only.
         let may_redrive = !log.machine().has_moves_waiting_for(log.id());
-        if let Some(redrive) = self.redrive.take_if(|_| may_redrive) {
-            return start_redrive(log, ctx, redrive);
+        let waiting = self.redrive.as_ref().filter(|_| may_redrive);
+        if let Some(runs) = waiting.and_then(|redrive| within_room(log, redrive.max))
+            && let Some(redrive) = self.redrive.take()
+        {
+            return start_redrive(log, ctx, redrive, runs);
         }
         let bounds = self.bounds(log, ctx);
         let now_ms = log.next_time(ctx);
@@ -179,8 +185,48 @@ fn has_full_replica(log: &ReplicatedLog, ctx: &ShardContext) -> bool {
     full.any(|record| state.replicas.contains(&record.incarnation.broker))
 }
 
-fn start_redrive(log: &mut ReplicatedLog, ctx: &mut ShardContext, redrive: Redrive) {
-    let runs = within_budget(log, ctx, log.machine().kept_to_move(redrive.max), REDRIVE_BYTES_MAX);
+/// Up to `max` of the oldest kept messages that fit the queue's length limits. `None` if the first
+/// does not fit.
+fn within_room(log: &ReplicatedLog, max: u64) -> Option<Vec<TransferRun>> {
+    let (machine, limits) = (log.machine(), log.definition().limits);
+    if max == 0 || machine.kept_stats().messages() == 0 {
+        return Some(Vec::new());
+    }
+    let counts = machine.counts();
+    // Each uncommitted message takes one offset.
+    let uncommitted = match machine.has_uncommitted_messages() {
+        true => counts.log_end.0 - counts.high_watermark.0,
+        false => 0,
+    };
+    let room =
+        limits.max_length.unwrap_or(u64::MAX).saturating_sub(machine.waiting() + uncommitted);
+    let mut free_bytes = limits.max_bytes.unwrap_or(u64::MAX).saturating_sub(counts.bytes);
+    let mut runs = Vec::new();
+    for part in machine.kept_to_move(max.min(room)) {
+        let mut end = part.run.first;
+        while end < part.run.end {
+            let bytes = machine.kept_bytes_in(OffsetRange::new(end, end.plus(1)));
+            let Some(left) = free_bytes.checked_sub(bytes) else { break };
+            free_bytes = left;
+            end = end.plus(1);
+        }
+        if end > part.run.first {
+            runs.push(TransferRun { run: OffsetRange::new(part.run.first, end), ..part });
+        }
+        if end < part.run.end {
+            break;
+        }
+    }
+    (!runs.is_empty()).then_some(runs)
+}
+
+fn start_redrive(
+    log: &mut ReplicatedLog,
+    ctx: &mut ShardContext,
+    redrive: Redrive,
+    runs: Vec<TransferRun>,
+) {
+    let runs = within_budget(log, ctx, runs, REDRIVE_BYTES_MAX);
     let messages = count(&runs);
     if messages == 0 {
         return send_reply(redrive.reply, Ok(BacklogResponse::Changed { messages }));

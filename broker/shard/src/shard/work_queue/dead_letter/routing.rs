@@ -7,6 +7,7 @@ use bellwether_protocol::ids::{OffsetRange, QueueId};
 use bellwether_queue::KeptCause;
 
 use super::fallback::Fallback;
+use super::release::Release;
 use crate::shard::context::ShardContext;
 use crate::shard::dead_letter_port::{
     DeadLetterRoute, DeadMessages, SourceQueue, extract_messages,
@@ -31,6 +32,8 @@ const UNKNOWN_ROUTE_DELAY: Duration = Duration::from_millis(20);
 /// Up to this many unroutable dead letters are routed again as soon as the routes change, so that
 /// no later one overtakes them. More wait for the delay, because each attempt reads them all.
 const PROMPT_REROUTE_MAX: u64 = 1_000;
+/// How often kept messages that wait for room in a target look for it, once the delay is over.
+const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct Routing {
@@ -43,6 +46,7 @@ pub(super) struct Routing {
     unroutable_version: u64,
     /// When to check whether the unroutable dead letters can be routed.
     reroute_at: Option<Instant>,
+    release: Release,
 }
 
 impl Routing {
@@ -56,7 +60,7 @@ impl Routing {
     }
 
     /// Ends a wait that is over, and retries unroutable dead letters if exchanges, queues or
-    /// bindings have changed.
+    /// bindings have changed, or if a target has room for kept ones.
     pub fn retry(&mut self, log: &mut ReplicatedLog, ctx: &ShardContext) {
         self.waits_until.take_if(|until| *until <= ctx.now);
         let Some(reroute_at) = self.reroute_at else { return };
@@ -68,8 +72,11 @@ impl Routing {
         }
         self.reroute_at = None;
         self.has_rerouted = ctx.now < reroute_at;
-        if has_changed {
+        if has_changed || self.release.has_room(log, ctx) {
+            self.release = Release::default();
             log.machine_mut().retry_unroutable();
+        } else if aside > 0 && self.release.is_waiting() {
+            self.reroute_at = Some(ctx.now + ROOM_CHECK_INTERVAL);
         } else if aside > 0 {
             self.reroute_at = Some(ctx.now + reroute_delay(aside));
         }
@@ -117,7 +124,11 @@ impl Routing {
             }
             let may_drop = *fallback == Fallback::Drop;
             let sender = if may_drop { source } else { keeping_source };
-            for (count, route) in ctx.environment.dead_letters.routes(sender, dead) {
+            let mut found = ctx.environment.dead_letters.routes(sender, dead);
+            if matches!(fallback, Fallback::Keep(_)) {
+                found = self.release.within_room(log, ctx, dead, found);
+            }
+            for (count, route) in found {
                 let run = OffsetRange::new(first, first.plus(u64::from(count)));
                 first = run.end;
                 let (route, dropped) = match route {
@@ -193,6 +204,11 @@ impl Routing {
         if self.reroute_at.is_none() {
             self.unroutable_version = version;
             self.reroute_at = Some(ctx.now + reroute_delay(reroute_cost(log)));
+        }
+        // Kept messages that wait for room have a route.
+        let is_only_kept = aside <= log.machine().kept_count();
+        if is_only_kept && self.release.is_waiting() {
+            return;
         }
         if ctx.dead_letter_warning.record(ctx.now).is_some() {
             tracing::warn!(

@@ -1,0 +1,167 @@
+//! Room in targets with a length limit: how many kept messages each can take without refusing one
+//! or dropping another.
+//!
+//! A target does not reserve room, so the brokers take turns by the cluster time. In its turn, a
+//! broker asks the target's leader once, and its source queues share the answer. The end of each
+//! turn is left for their transfers to arrive.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_coordinator::records::QueueDefinition;
+use bellwether_protocol::client::stats::{ReportRequest, StatsRequest, StatsResponse};
+use bellwether_protocol::client::{Request, Response};
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::message::Message;
+use bellwether_shard::names::QueueKind;
+use bellwether_shard::publish::{LeaderLookup, Leadership, ShardPort};
+use bellwether_shard::shard::input::ShardInput;
+use bellwether_shard::shard::statistics::StatisticsQuery;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tracing::debug;
+
+use crate::metadata::Catalog;
+use crate::relay::Relay;
+
+const TURN_MS: u64 = 1_000;
+/// The first part of a turn, in which room is handed out.
+const OPEN_MS: u64 = 600;
+/// An allowance for the headers that dead-lettering adds to a message.
+const ADDED_BYTES: u64 = 4 * 1024;
+
+/// The default is no room, which also stands for a target that has not answered.
+#[derive(Clone, Copy, Debug, Default)]
+struct Room {
+    messages: u64,
+    bytes: u64,
+    counts_only_bodies: bool,
+}
+
+impl Room {
+    /// What is left after `message`, if it fits.
+    fn after(self, message: &Message) -> Option<Room> {
+        let size = match self.counts_only_bodies {
+            true => message.body.len() as u64,
+            false => message.size() as u64 + ADDED_BYTES,
+        };
+        let messages = self.messages.checked_sub(1)?;
+        Some(Room { messages, bytes: self.bytes.checked_sub(size)?, ..self })
+    }
+}
+
+/// The targets that were asked in one turn.
+#[derive(Default)]
+struct Ledger {
+    turn: u64,
+    rooms: HashMap<QueueId, Room>,
+}
+
+#[derive(Clone)]
+pub(super) struct Rooms {
+    catalog: Catalog,
+    relay: Relay,
+    shards: Arc<dyn ShardPort>,
+    runtime: Handle,
+    ledger: Arc<Mutex<Ledger>>,
+}
+
+impl Rooms {
+    pub fn new(catalog: Catalog, relay: Relay, shards: Arc<dyn ShardPort>) -> Rooms {
+        Rooms { catalog, relay, shards, runtime: Handle::current(), ledger: Arc::default() }
+    }
+
+    /// A stream's byte limit is its retention, which never leaves room.
+    pub fn is_limited(&self, target: QueueId) -> bool {
+        let limits = self.catalog.effective_queue(target).map(|definition| definition.limits);
+        let has_limit = limits.is_some_and(|it| it.max_length.or(it.max_bytes).is_some());
+        has_limit && !QueueKind::of(target).is_stream()
+    }
+
+    /// Whether all `targets` are known to have room. Asks those that were not asked in this turn.
+    pub fn has_room(&self, targets: &[QueueId], now_ms: u64) -> bool {
+        if !self.is_own_turn(now_ms) {
+            return false;
+        }
+        let turn = now_ms / TURN_MS;
+        let mut ledger = self.ledger.lock();
+        if ledger.turn != turn {
+            *ledger = Ledger { turn, rooms: HashMap::new() };
+        }
+        let mut has_room = true;
+        for &target in targets {
+            let room = ledger.rooms.entry(target).or_insert_with(|| {
+                self.runtime.spawn(self.clone().record_room(target, turn));
+                Room::default()
+            });
+            has_room &= room.messages > 0 && room.bytes > 0;
+        }
+        has_room
+    }
+
+    /// Takes room for as many of the first `messages` as fit all `targets`, and returns that number.
+    pub fn take(&self, targets: &[QueueId], messages: &[Message], now_ms: u64) -> usize {
+        if !self.has_room(targets, now_ms) {
+            return 0;
+        }
+        let mut ledger = self.ledger.lock();
+        for (taken, message) in messages.iter().enumerate() {
+            let after = |id: &QueueId| Some((*id, ledger.rooms.get(id)?.after(message)?));
+            let Some(left) = targets.iter().map(after).collect::<Option<Vec<_>>>() else {
+                return taken;
+            };
+            ledger.rooms.extend(left);
+        }
+        messages.len()
+    }
+
+    fn is_own_turn(&self, now_ms: u64) -> bool {
+        let members = self.catalog.members().into_iter();
+        let mut live: Vec<_> = members.filter_map(|(id, record)| record.map(|_| id)).collect();
+        live.sort_unstable();
+        let place = (now_ms / TURN_MS).checked_rem(live.len() as u64);
+        now_ms % TURN_MS < OPEN_MS && place.is_some_and(|at| live[at as usize] == self.catalog.me())
+    }
+
+    async fn record_room(self, target: QueueId, turn: u64) {
+        let Some(definition) = self.catalog.effective_queue(target) else { return };
+        let answer = timeout(Duration::from_millis(OPEN_MS), self.measure(&definition)).await;
+        let Ok(Some(room)) = answer else {
+            debug!(queue = %definition.name, "a target did not report its room for kept messages");
+            return;
+        };
+        let mut ledger = self.ledger.lock();
+        if ledger.turn == turn {
+            ledger.rooms.insert(target, room);
+        }
+    }
+
+    async fn measure(&self, target: &QueueDefinition) -> Option<Room> {
+        // The leader answers once it has committed all that it has accepted.
+        let counts = self.relay.counts(&target.virtual_host, target.queue, false).await.ok()?;
+        let messages = target.limits.max_length.unwrap_or(u64::MAX).saturating_sub(counts.ready);
+        let bytes = match target.limits.max_bytes {
+            Some(max) => max.saturating_sub(self.bytes_in(target.queue).await?),
+            None => u64::MAX,
+        };
+        Some(Room { messages, bytes, counts_only_bodies: target.amqp.is_some() })
+    }
+
+    async fn bytes_in(&self, target: QueueId) -> Option<u64> {
+        let Leadership::Led(term) = self.catalog.leader(target) else { return None };
+        if term.incarnation.broker == self.catalog.me() {
+            let (reply, answer) = oneshot::channel();
+            let query = ShardInput::Statistics(StatisticsQuery::Queue(target, reply));
+            self.shards.send(self.shards.shard_of(target), query).await;
+            return Some(answer.await.ok()??.0.activity.bytes);
+        }
+        let request = Request::Stats(StatsRequest::Report(ReportRequest::Queue(target)));
+        match self.relay.ask(term.incarnation, request).await.ok()? {
+            Response::Stats(StatsResponse::QueueReport(report)) => Some(report?.activity.bytes),
+            _ => None,
+        }
+    }
+}
