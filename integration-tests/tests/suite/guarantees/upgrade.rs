@@ -213,10 +213,9 @@ async fn upgrade_is_finalized_under_load_once_no_older_broker_is_live() {
         if old.is_some() && id == 3 {
             let output = scenario.operator_at(1).run_cli(&FINALIZE).await.expect_failure(1);
             assert!(output.contains("broker 3"), "{output}");
-            // The older broker finalizes to its own format, which the cluster already has.
-            let output = scenario.operator_at(3).run_cli(&FINALIZE).await;
-            assert!(output.stderr.contains("runs an older version"), "{}", output.stderr);
-            assert_eq!(output.json()["changed"], false);
+            // The older broker would finalize to its own format, which the cluster already has.
+            let output = scenario.operator_at(3).run_cli(&FINALIZE).await.expect_failure(1);
+            assert!(output.contains("runs an older version"), "{output}");
         }
         restart_with(scenario.cluster.broker(id), None).await;
         scenario.cluster.whole(&[QUEUE]).await.unwrap();
