@@ -131,6 +131,31 @@ class Room(KeptTest):
             self.assertEqual(self.drain(source, 1), ["new"])
             self.assertEqual(self.drain(target, 4), ["live", "old0", "old1", "old2"])
 
+    def test_restored_ones_wait_for_room_too(self):
+        self.channel.exchange_declare("failures", "fanout", durable=True)
+        self.declare("jobs", dead_letter_exchange="failures")
+        self.reject("jobs", 0, 1, 2)
+        self.wait_for_kept("jobs", rejected=3)
+        self.declare("failed", max_length=2)
+        self.publish("", "failed", "live", "live")
+        self.channel.queue_bind("failed", "failures")
+        self.cli("backup --data FILE")
+        self.channel.queue_delete("jobs")
+        self.channel.queue_purge("failed")
+        self.declare("jobs", dead_letter_exchange="failures")
+        self.cli("restore --data FILE")
+        self.wait_for_kept("jobs", rejected=3)
+        self.assertEqual(self.drain("failed", 5), ["live", "live", "0", "1", "2"])
+
+    def test_an_empty_target_with_a_small_byte_limit_gets_them(self):
+        self.cli("exchange declare failures --kind fanout")
+        self.declare("jobs", dead_letter_exchange="failures")
+        self.reject("jobs", 0, 1)
+        self.wait_for_kept("jobs", rejected=2)
+        self.cli("queue declare failed --max-bytes 4000")
+        self.channel.queue_bind("failed", "failures")
+        self.assertEqual(self.drain("failed", 2), ["0", "1"])
+
     def test_a_redrive_moves_what_fits_and_names_the_rest(self):
         for queue, limit in (("counted", {"max_length": 4}), ("sized", {"max_length_bytes": 4_500})):
             self.declare(queue, dead_letter_exchange="none", **limit)

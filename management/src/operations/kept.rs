@@ -105,7 +105,7 @@ async fn is_finalized(client: &Client) -> Result<bool, QueryError> {
 pub(super) fn add_to(explanation: &mut Explanation, queue: &QueueStats, facts: &RedriveFacts) {
     let Some(kept) = queue.activity.and_then(|activity| activity.kept) else { return };
     let exchange = queue.summary.dead_letters.exchange.as_ref().map_or("", |name| name.as_str());
-    let unroutable = format!("because exchange {exchange:?} has no route to a queue");
+    let unroutable = format!("because exchange {exchange:?} has no route to a queue with room");
     let causes = [
         (kept.rejected, format!("that consumers rejected, {unroutable}")),
         (kept.delivery_limit, format!("that exceeded the delivery limit, {unroutable}")),
@@ -119,7 +119,8 @@ pub(super) fn add_to(explanation: &mut Explanation, queue: &QueueStats, facts: &
     if kept.messages() > kept.retries {
         explanation.advice.push(format!(
             "Declare exchange {exchange:?} if it is missing, and bind a queue with a matching key. \
-             The kept messages then arrive there, as far as its length limit has room."
+             The kept messages then arrive there. If a bound queue is at its length limit, consume \
+             from it or raise the limit."
         ));
     }
     if kept.messages() > kept.delayed {

@@ -39,6 +39,8 @@ struct Room {
     messages: u64,
     bytes: u64,
     counts_only_bodies: bool,
+    /// No message is ready, so the next displaces none, and meets the limits like any dead letter.
+    is_empty: bool,
 }
 
 impl Room {
@@ -48,6 +50,11 @@ impl Room {
             true => message.body.len() as u64,
             false => message.size() as u64 + ADDED_BYTES,
         };
+        if self.is_empty {
+            let (messages, bytes) =
+                (self.messages.saturating_sub(1), self.bytes.saturating_sub(size));
+            return Some(Room { messages, bytes, is_empty: false, ..self });
+        }
         let messages = self.messages.checked_sub(1)?;
         Some(Room { messages, bytes: self.bytes.checked_sub(size)?, ..self })
     }
@@ -97,7 +104,7 @@ impl Rooms {
                 self.runtime.spawn(self.clone().record_room(target, turn));
                 Room::default()
             });
-            has_room &= room.messages > 0 && room.bytes > 0;
+            has_room &= room.is_empty || room.messages > 0 && room.bytes > 0;
         }
         has_room
     }
@@ -147,7 +154,8 @@ impl Rooms {
             Some(max) => max.saturating_sub(self.bytes_in(target.queue).await?),
             None => u64::MAX,
         };
-        Some(Room { messages, bytes, counts_only_bodies: target.amqp.is_some() })
+        let is_empty = counts.ready == 0;
+        Some(Room { messages, bytes, counts_only_bodies: target.amqp.is_some(), is_empty })
     }
 
     async fn bytes_in(&self, target: QueueId) -> Option<u64> {

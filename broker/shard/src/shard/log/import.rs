@@ -11,7 +11,7 @@ use bellwether_log::{
 use bellwether_protocol::client::RESTORE_HOLDER;
 use bellwether_protocol::deduplication::widen_all_marks;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{QueueId, Seq};
+use bellwether_protocol::ids::{Offset, OffsetRange, QueueId, Seq};
 use bellwether_protocol::names::{ProducerName, QueueName};
 use bellwether_protocol::saved::{DepartureReason, SavedPage, SavedRun, SavedState};
 use bytes::Bytes;
@@ -24,6 +24,11 @@ use crate::shard::context::ShardContext;
 const TIME_MS_MAX: u64 = 1 << 56;
 
 impl ReplicatedLog {
+    /// Whether a restore has stored the message at `offset` as a dead letter, in this term.
+    pub fn is_restored_dead_letter(&self, offset: Offset) -> bool {
+        self.term.as_ref().is_some_and(|term| term.restored_dead_letters.has(offset))
+    }
+
     /// Appends `page` if the queue has exactly `stored` messages of the restore. Returns how many
     /// it has once the log is committed.
     pub(super) fn import(
@@ -72,7 +77,12 @@ impl ReplicatedLog {
                 self.add_restored_keys(&mut enqueue);
             }
             self.add_restore_as_origin(&mut enqueue);
+            let first = ctx.logs.end(self.id);
             self.append_restored(ctx, &Record::Enqueue(enqueue));
+            if !stays && let Some(term) = &mut self.term {
+                let run = OffsetRange::new(first, ctx.logs.end(self.id));
+                term.restored_dead_letters.insert(run);
+            }
         }
         Ok(stored + count)
     }

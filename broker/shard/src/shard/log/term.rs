@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset};
+use bellwether_queue::OffsetSet;
 
 use super::ReplicatedLog;
 use super::backup::PauseLeases;
@@ -39,6 +40,8 @@ pub(crate) struct Term {
     lease: Lease,
     /// The end of the last record that dead-letters messages.
     pub(super) dead_letters_end: Offset,
+    /// The dead letters that restores have stored in this term.
+    pub(super) restored_dead_letters: OffsetSet,
     /// The end of the last `ForgetProducers` record.
     pub(super) forget_end: Offset,
     /// The end of the last record that sets the window of keys.
@@ -173,6 +176,7 @@ impl ReplicatedLog {
             has_warned_of_keys: false,
             source_review_ms: 0,
             dead_letters_end: Offset(0),
+            restored_dead_letters: OffsetSet::default(),
             waits: CommitWaits::default(),
             held_publishes: HeldPublishes::default(),
             bytes_when_full: None,

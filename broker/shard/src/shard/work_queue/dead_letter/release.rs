@@ -88,10 +88,13 @@ impl Release {
     }
 }
 
-/// Whether this leader or an earlier one has kept any of the `count` messages from `first` on.
+/// Whether this leader or an earlier one has kept any of the `count` messages from `first` on. A
+/// backup does not say which dead letters were kept, so all restored ones count.
 fn has_kept(log: &ReplicatedLog, first: Offset, count: u32) -> bool {
     let run = OffsetRange::new(first, first.plus(count.into()));
-    log.machine().kept_bytes_in(run) > 0 || !log.machine().logged_as_kept(run).is_empty()
+    log.is_restored_dead_letter(first)
+        || log.machine().kept_bytes_in(run) > 0
+        || !log.machine().logged_as_kept(run).is_empty()
 }
 
 /// A backlog will take room that its target still reports as free.
