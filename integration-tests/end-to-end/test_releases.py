@@ -9,6 +9,7 @@ import tempfile
 import time
 import unittest
 from contextlib import ExitStack
+from datetime import UTC
 from pathlib import Path
 
 from harness import eventually
@@ -142,6 +143,9 @@ class AmqpScenario:
         orders = {"plain": range(30), "capped": range(30), "urgent": range(29, -1, -1)}
         # A quorum queue delivers the priorities from 31 on first, and then the lower ones.
         orders |= {"work": range(10, 30), "graves": [6, 8, 4, 2, 0]}
+        if self.release() == "0.1.1":
+            # Its quorum queues had no priorities, so its consumer rejected the oldest messages.
+            orders["graves"] = [0, 2, 4, 6, 8]
         for queue, arguments in dev.SHOP_QUEUES.items():
             channel.declare(queue, arguments)
             messages = channel.get_all(queue)
@@ -155,6 +159,8 @@ class AmqpScenario:
                     own = (it for it in properties.headers.items() if "death" not in it[0])
                     properties.headers, address = dict(own), ("", "graves")
                 self.assertEqual((method.exchange, method.routing_key), address)
+                # Some versions of pika decode a timestamp without its time zone, which is UTC.
+                properties.headers["when"] = properties.headers["when"].replace(tzinfo=UTC)
                 found = {key: it for key, it in vars(properties).items() if it is not None}
                 self.assertEqual(found, dev.order_properties(number))
 
