@@ -196,7 +196,7 @@ async fn amqp_declarations_survive_a_restore_and_a_backup() {
     let read = |path: &Path| -> serde_json::Value {
         serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
     };
-    assert_eq!(read(&copy), read(Path::new(fixture)));
+    assert_eq!(read(&copy), super::restore::as_saved_today(read(Path::new(fixture))));
     dev.stop().await;
 }
 

@@ -79,6 +79,12 @@ fn bindings(count: usize, key_bytes: usize) -> Value {
     (0..count).map(binding).collect()
 }
 
+/// A backup has format 13, whatever the format of the file that was restored.
+pub(super) fn as_saved_today(mut definitions: Value) -> Value {
+    definitions["format"] = json!(13);
+    definitions
+}
+
 fn valid() -> Value {
     json!({
         "format": 7, "virtual_host": "/", "exchanges": {"e": "direct"}, "bindings": bindings(1, 1),
@@ -129,7 +135,7 @@ async fn lowered_quotas_dependent_settings_and_cycles_of_alternates_are_restored
     cluster.write(&definitions);
     cluster.run("restore FILE --dry-run").await;
     cluster.run("restore FILE").await;
-    assert_eq!(cluster.definitions().await, definitions);
+    assert_eq!(cluster.definitions().await, as_saved_today(definitions));
     cluster.dev.stop().await;
 }
 
@@ -179,7 +185,7 @@ async fn hash_exchange_is_restored_listed_and_backed_up_with_its_type() {
     cluster.write(&fixture);
     cluster.run("restore FILE").await;
     cluster.run("exchange declare shards --kind x-consistent-hash --hash-header tenant").await;
-    assert_eq!(cluster.definitions().await, fixture);
+    assert_eq!(cluster.definitions().await, as_saved_today(fixture));
     let described = cluster.run("exchange describe shards").await;
     assert!(described.contains("x-consistent-hash, hash-header tenant"), "{described}");
 }
@@ -198,7 +204,7 @@ async fn imported_users_and_policies_survive_a_backup_and_their_virtual_host_can
     }
     cluster.run("backup FILE.again --users --vhost shop").await;
     let again = std::fs::read(cluster.dir.path().join("backup.again")).unwrap();
-    assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), fixture);
+    assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), as_saved_today(fixture));
 
     cluster.run("user tags certificate policymaker").await;
     cluster.run("user loopback guest off").await;
