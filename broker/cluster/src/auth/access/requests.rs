@@ -13,7 +13,7 @@ impl Rights {
     /// Checks that the user may make this request.
     ///
     /// # Errors
-    /// [`ErrorCode::AccessRefused`], naming the missing permission.
+    /// `AccessRefused`, naming the missing permission.
     pub fn check(&self, request: &Request) -> Result<(), ErrorBody> {
         use Operation::{Configure, Read, Write};
         if let Some(decided) = self.check_topic_log(request) {
