@@ -145,7 +145,7 @@ impl KeptMessages {
         Err(ErrorBody::not_done(code, text))
     }
 
-    /// Kept messages give way wherever their space could cost a publisher anything.
+    /// Kept messages are dropped wherever their space could cost a publisher anything.
     fn bounds(&mut self, log: &ReplicatedLog, ctx: &ShardContext) -> KeptBounds {
         let is_disk_low = ctx.logs.is_space_scarce() || !ctx.logs.has_space_for(0, Headroom::Ample);
         if is_disk_low || has_full_replica(log, ctx) || log.overruns_index_memory() {
