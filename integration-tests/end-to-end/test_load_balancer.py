@@ -1,4 +1,4 @@
-"""Runs the configurations of docs/operate/load-balancers.md. Only their addresses are replaced."""
+"""Runs the configurations of docs/operate/client-ports.md. Only their addresses are replaced."""
 
 import re
 import socket
@@ -10,14 +10,15 @@ import pika
 from harness import ClusterTest, Http, binary, eventually, stop
 from server import Server, coordinator_flag
 
-PAGE = Path(__file__).parents[2] / "docs/operate/load-balancers.md"
+PAGE = Path(__file__).parents[2] / "docs/operate/client-ports.md"
 LOGIN = ("guest", "guest")
 # Broker 1 belongs to `dev`, which only supplies the coordinator.
 HOSTS = {2: "mq1.example", 3: "mq2.example", 4: "mq3.example"}
 
 
 def block(language):
-    (text,) = re.findall(rf"```{language}\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    _, section = PAGE.read_text().split("\n## Load balancers\n")
+    (text,) = re.findall(rf"```{language}\n(.*?)```", section, re.DOTALL)
     return text
 
 

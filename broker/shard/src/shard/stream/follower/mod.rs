@@ -1,7 +1,7 @@
 //! Follower reads: an in-sync follower serves a stream's readers that have no cursor.
 //!
 //! The follower reports its readers to the leader, which counts them and answers with a *read
-//! grant*. This is Raft's read index with a lease; see `docs/internals/follower-reads.md`.
+//! grant*. This is Raft's read index with a lease; see `docs/internals/streams.md`.
 //!
 //! *Invariants:*
 //! - Readers see only the applied log, which is committed (guarantee G4).
