@@ -16,9 +16,10 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::Message;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{LeaderLookup, Leadership, ShardPort};
+use bellwether_shard::shard::dead_letter_port::MessageSize;
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::statistics::StatisticsQuery;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -30,10 +31,12 @@ use crate::relay::Relay;
 const TURN_MS: u64 = 1_000;
 /// The first part of a turn, in which room is handed out.
 const OPEN_MS: u64 = 600;
+/// A target that takes longer to answer has no room in that turn.
+const ANSWER_WAIT: Duration = Duration::from_millis(450);
 /// An allowance for the headers that dead-lettering adds to a message.
 const ADDED_BYTES: u64 = 4 * 1024;
 
-/// The default is no room, which also stands for a target that has not answered.
+/// The default is no room, which also stands for a target that does not answer.
 #[derive(Clone, Copy, Debug, Default)]
 struct Room {
     messages: u64,
@@ -45,10 +48,10 @@ struct Room {
 
 impl Room {
     /// What is left after `message`, if it fits.
-    fn after(self, message: &Message) -> Option<Room> {
+    fn after(self, message: MessageSize) -> Option<Room> {
         let size = match self.counts_only_bodies {
-            true => message.body.len() as u64,
-            false => message.size() as u64 + ADDED_BYTES,
+            true => message.body,
+            false => message.with_headers + ADDED_BYTES,
         };
         if self.is_empty {
             let (messages, bytes) =
@@ -64,7 +67,8 @@ impl Room {
 #[derive(Default)]
 struct Ledger {
     turn: u64,
-    rooms: HashMap<QueueId, Room>,
+    /// `None` while the answer is awaited.
+    rooms: HashMap<QueueId, Option<Room>>,
 }
 
 #[derive(Clone)]
@@ -88,41 +92,58 @@ impl Rooms {
         has_limit && !QueueKind::of(target).is_stream()
     }
 
-    /// Whether all `targets` are known to have room. Asks those that were not asked in this turn.
-    pub fn has_room(&self, targets: &[QueueId], now_ms: u64) -> bool {
-        if !self.is_own_turn(now_ms) {
-            return false;
-        }
-        let turn = now_ms / TURN_MS;
-        let mut ledger = self.ledger.lock();
-        if ledger.turn != turn {
-            *ledger = Ledger { turn, rooms: HashMap::new() };
-        }
-        let mut has_room = true;
+    /// The `targets` without room for the `next` message, once all have answered in this turn. Asks
+    /// those that were not asked.
+    pub fn full_among(
+        &self,
+        targets: &[QueueId],
+        next: MessageSize,
+        now_ms: u64,
+    ) -> Option<Vec<QueueId>> {
+        let mut ledger = self.open_ledger(now_ms)?;
+        let turn = ledger.turn;
         for &target in targets {
-            let room = ledger.rooms.entry(target).or_insert_with(|| {
+            ledger.rooms.entry(target).or_insert_with(|| {
                 self.runtime.spawn(self.clone().record_room(target, turn));
-                Room::default()
+                None
             });
-            has_room &= room.is_empty || room.messages > 0 && room.bytes > 0;
         }
-        has_room
+        let mut full = Vec::new();
+        for target in targets {
+            if ledger.rooms[target]?.after(next).is_none() {
+                full.push(*target);
+            }
+        }
+        Some(full)
     }
 
     /// Takes room for as many of the first `messages` as fit all `targets`, and returns that number.
     pub fn take(&self, targets: &[QueueId], messages: &[Message], now_ms: u64) -> usize {
-        if !self.has_room(targets, now_ms) {
-            return 0;
-        }
-        let mut ledger = self.ledger.lock();
-        for (taken, message) in messages.iter().enumerate() {
-            let after = |id: &QueueId| Some((*id, ledger.rooms.get(id)?.after(message)?));
+        let Some(mut ledger) = self.open_ledger(now_ms) else { return 0 };
+        for (taken, size) in messages.iter().map(MessageSize::of).enumerate() {
+            let after = |id: &QueueId| {
+                let room = ledger.rooms.get(id).copied().flatten()?;
+                Some((*id, Some(room.after(size)?)))
+            };
             let Some(left) = targets.iter().map(after).collect::<Option<Vec<_>>>() else {
                 return taken;
             };
             ledger.rooms.extend(left);
         }
         messages.len()
+    }
+
+    /// The ledger of the current turn, if this broker may hand out room now.
+    fn open_ledger(&self, now_ms: u64) -> Option<MutexGuard<'_, Ledger>> {
+        if !self.is_own_turn(now_ms) {
+            return None;
+        }
+        let turn = now_ms / TURN_MS;
+        let mut ledger = self.ledger.lock();
+        if ledger.turn != turn {
+            *ledger = Ledger { turn, rooms: HashMap::new() };
+        }
+        Some(ledger)
     }
 
     fn is_own_turn(&self, now_ms: u64) -> bool {
@@ -135,14 +156,14 @@ impl Rooms {
 
     async fn record_room(self, target: QueueId, turn: u64) {
         let Some(definition) = self.catalog.effective_queue(target) else { return };
-        let answer = timeout(Duration::from_millis(OPEN_MS), self.measure(&definition)).await;
-        let Ok(Some(room)) = answer else {
+        let answer = timeout(ANSWER_WAIT, self.measure(&definition)).await;
+        let room = answer.ok().flatten().unwrap_or_else(|| {
             debug!(queue = %definition.name, "a target did not report its room for kept messages");
-            return;
-        };
+            Room::default()
+        });
         let mut ledger = self.ledger.lock();
         if ledger.turn == turn {
-            ledger.rooms.insert(target, room);
+            ledger.rooms.insert(target, Some(room));
         }
     }
 

@@ -8,7 +8,8 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::Message;
 use bellwether_shard::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use bellwether_shard::shard::dead_letter_port::{
-    DeadLetterPort, DeadLetterRoute, DeadMessages, SourceQueue, SourceStatus, TransferRequest,
+    DeadLetterPort, DeadLetterRoute, DeadMessages, MessageSize, SourceQueue, SourceStatus,
+    TransferRequest,
 };
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -70,8 +71,13 @@ impl DeadLetterPort for DeadLetterRouter {
         targets.iter().copied().filter(|target| self.rooms.is_limited(*target)).collect()
     }
 
-    fn has_room(&self, targets: &[QueueId], now_ms: u64) -> bool {
-        self.rooms.has_room(targets, now_ms)
+    fn full_among(
+        &self,
+        targets: &[QueueId],
+        next: MessageSize,
+        now_ms: u64,
+    ) -> Option<Vec<QueueId>> {
+        self.rooms.full_among(targets, next, now_ms)
     }
 
     fn take_room(&self, targets: &[QueueId], messages: &[Message], now_ms: u64) -> usize {

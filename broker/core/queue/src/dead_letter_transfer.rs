@@ -63,6 +63,11 @@ impl Queue {
         !self.state.dead_letters.is_empty()
     }
 
+    /// The dead letters that are in no transfer or backlog.
+    pub fn waiting_dead_letters(&self) -> impl Iterator<Item = OffsetRange> + '_ {
+        self.state.dead_letters.waiting_by_reason().iter().flat_map(OffsetSet::iter)
+    }
+
     /// The number of dead letters and moved messages that are not kept messages.
     #[must_use]
     pub fn pending_dead_letters(&self) -> u64 {

@@ -177,6 +177,20 @@ pub enum DeadLetterRoute {
     Dropped,
 }
 
+/// The bytes of a message, in both ways in which a length limit may count them.
+#[derive(Clone, Copy, Debug)]
+pub struct MessageSize {
+    pub body: u64,
+    pub with_headers: u64,
+}
+
+impl MessageSize {
+    #[must_use]
+    pub fn of(message: &Message) -> MessageSize {
+        MessageSize { body: message.body.len() as u64, with_headers: message.size() as u64 }
+    }
+}
+
 /// The interface through which shards route and send dead letters.
 pub trait DeadLetterPort: Send + Sync {
     /// Changes whenever routing results may have changed.
@@ -195,13 +209,19 @@ pub trait DeadLetterPort: Send + Sync {
         Vec::new()
     }
 
-    /// Whether all these limited targets are known to have room. Does not block: the port asks them
-    /// in the background, so call it again. `now_ms` is the cluster time.
-    fn has_room(&self, _targets: &[QueueId], _now_ms: u64) -> bool {
-        false
+    /// Those of these limited targets that have no room for the `next` message, or `None` while that
+    /// is unknown. Does not block: the port asks them in the background, so call it again. `now_ms`
+    /// is the cluster time.
+    fn full_among(
+        &self,
+        _targets: &[QueueId],
+        _next: MessageSize,
+        _now_ms: u64,
+    ) -> Option<Vec<QueueId>> {
+        None
     }
 
-    /// Takes that room for as many of the first `messages` as fit, and returns their number.
+    /// Takes their room for as many of the first `messages` as fit, and returns their number.
     fn take_room(&self, _targets: &[QueueId], _messages: &[Message], _now_ms: u64) -> usize {
         0
     }

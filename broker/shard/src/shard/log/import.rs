@@ -24,9 +24,18 @@ use crate::shard::context::ShardContext;
 const TIME_MS_MAX: u64 = 1 << 56;
 
 impl ReplicatedLog {
-    /// Whether a restore has stored the message at `offset` as a dead letter, in this term.
+    /// Whether a restore has stored the message at `offset` as a dead letter.
     pub fn is_restored_dead_letter(&self, offset: Offset) -> bool {
         self.term.as_ref().is_some_and(|term| term.restored_dead_letters.has(offset))
+    }
+
+    /// Takes the waiting dead letters for restored ones, if a restore began under an earlier leader.
+    pub fn inherit_restored_dead_letters(&mut self) {
+        if self.machine.pauses().contains(&RESTORE_HOLDER)
+            && let Some(term) = &mut self.term
+        {
+            term.restored_dead_letters.extend(self.machine.waiting_dead_letters());
+        }
     }
 
     /// Appends `page` if the queue has exactly `stored` messages of the restore. Returns how many

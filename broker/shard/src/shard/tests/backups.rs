@@ -7,6 +7,7 @@ use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::saved::{Departure, DepartureReason, SavedPage, SavedRun, SavedState};
 
+use super::dead_letters::TARGET;
 use super::relayed::Served;
 use super::takeover::live;
 use super::*;
@@ -83,6 +84,28 @@ async fn pause_outlasts_a_failover_and_ends_without_renewals() {
 
     queue.pass(61_000).await;
     assert_eq!(queue.step(BackupStep::Renew(5)).await, Err(ErrorCode::Stale));
+    assert_eq!(queue.world.transfers_sent(), 1);
+}
+
+#[tokio::test]
+async fn restored_dead_letter_waits_for_room_after_a_failover_during_the_restore() {
+    let mut queue = Served::new(|world| {
+        world.shard.handle_input(live(&[1, 2]));
+        world.amqp = Some(AmqpDeclaration::default());
+        world.dead_letters.exchange = Some("lost".parse().unwrap());
+        world.mail.bound.store(1, Relaxed);
+        world.mail.rooms.lock().insert(TARGET, 0);
+    })
+    .await;
+    queue.step(BackupStep::Pause(RESTORE_HOLDER)).await.unwrap();
+    queue.step(import(0, Some(DepartureReason::Rejected))).await.unwrap();
+    queue.fail_over().await;
+    queue.step(BackupStep::Resume(RESTORE_HOLDER)).await.unwrap();
+    queue.pass(2_000).await;
+    assert_eq!((queue.world.transfers_sent(), queue.log().machine().kept_count()), (0, 1));
+
+    queue.world.mail.rooms.lock().insert(TARGET, 1);
+    queue.pass(2_000).await;
     assert_eq!(queue.world.transfers_sent(), 1);
 }
 

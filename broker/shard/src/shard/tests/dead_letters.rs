@@ -5,14 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bellwether_protocol::client::Settlement;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::Seq;
+use bellwether_protocol::message::Message;
 use bellwether_protocol::names::ExchangeName;
 
 use super::relayed::{PUSH, Served, prefetch};
 use super::*;
 use crate::shard::dead_letter_port::{
-    DeadLetterRoute, DeadMessages, Obstacle, SourceQueue, SourceStatus, TransferRequest,
-    TransferResult, Unfinished,
+    DeadLetterRoute, DeadMessages, MessageSize, Obstacle, SourceQueue, SourceStatus,
+    TransferRequest, TransferResult, Unfinished,
 };
+
+pub const TARGET: QueueId = QueueId(Uuid::from_u128(0xdead));
 
 /// A dead-letter router that records the transfers submitted to it. Messages are routable once
 /// `bound` is nonzero, and always through the exchange `found`.
@@ -28,6 +31,8 @@ pub struct Kept {
     refuses: AtomicU64,
     /// The status of every source queue, unless they exist.
     pub sources: Mutex<Option<SourceStatus>>,
+    /// Targets with a length limit, and their room in messages. Every route includes them.
+    pub rooms: Mutex<std::collections::BTreeMap<QueueId, usize>>,
 }
 
 impl DeadLetterPort for Kept {
@@ -47,9 +52,30 @@ impl DeadLetterPort for Kept {
             0 if sender.drops_unroutable => DeadLetterRoute::Dropped,
             0 if sender.exchange.as_str() != "found" => DeadLetterRoute::Unroutable,
             _ if dead.first.0 == self.stray.load(Ordering::Relaxed) => DeadLetterRoute::Unroutable,
-            _ => DeadLetterRoute::To(vec![QueueId(Uuid::from_u128(0xdead))]),
+            _ => {
+                let rooms = self.rooms.lock();
+                let others = rooms.keys().copied().filter(|target| *target != TARGET);
+                DeadLetterRoute::To(others.chain([TARGET]).collect())
+            }
         };
         vec![(dead.messages.count(), route)]
+    }
+
+    fn limited_among(&self, _: &[QueueId]) -> Vec<QueueId> {
+        self.rooms.lock().keys().copied().collect()
+    }
+
+    fn full_among(&self, targets: &[QueueId], _: MessageSize, _: u64) -> Option<Vec<QueueId>> {
+        Some(targets.iter().copied().filter(|target| self.rooms.lock()[target] == 0).collect())
+    }
+
+    fn take_room(&self, targets: &[QueueId], messages: &[Message], _: u64) -> usize {
+        let mut rooms = self.rooms.lock();
+        let taken = targets.iter().map(|target| rooms[target]).fold(messages.len(), usize::min);
+        for target in targets {
+            *rooms.get_mut(target).unwrap() -= taken;
+        }
+        taken
     }
 
     fn submit(&self, letters: TransferRequest) -> bool {

@@ -7,6 +7,7 @@ use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::names::ExchangeName;
 use bellwether_queue::KEPT_AGE_MS_MAX;
 
+use super::dead_letters::TARGET;
 use super::relayed::{PUSH, Served, prefetch};
 use super::schedules::ask;
 use super::*;
@@ -56,6 +57,55 @@ async fn kept_messages_are_not_pending_and_leave_once_they_have_a_route() {
     queue.world.mail.bound.store(1, Ordering::Relaxed);
     assert_eq!(queue.kept_and_dropped_after(2_000).await, (0, 0));
     assert_eq!(queue.world.mail.taken().unwrap().parts[0].count(), 4);
+}
+
+const CAPPED: QueueId = QueueId(Uuid::from_u128(0xcab));
+
+impl Served {
+    /// Binds [`TARGET`] and the queues in `rooms`.
+    fn bind(&self, rooms: &[(QueueId, usize)]) {
+        self.world.mail.rooms.lock().extend(rooms.iter().copied());
+        self.world.mail.bound.store(1, Ordering::Relaxed);
+    }
+
+    /// The size and the targets of the first transfer within `seconds`, which is then completed.
+    async fn released_within(&mut self, seconds: u64) -> Option<(u64, Vec<QueueId>)> {
+        for _ in 0..seconds {
+            self.kept_and_dropped_after(1_000).await;
+            if let Some(request) = self.world.mail.taken() {
+                let carried = request.result(Vec::new());
+                self.input(ShardInput::TransferFinished { queue: QUEUE, carried });
+                self.commit().await;
+                return Some((request.parts[0].count(), request.parts[0].routes[0].clone()));
+            }
+        }
+        None
+    }
+}
+
+#[tokio::test]
+async fn target_that_stays_full_holds_kept_messages_back_from_no_other() {
+    let mut queue = Served::with_kept().await;
+    queue.bind(&[(CAPPED, 1)]);
+    assert_eq!(queue.released_within(3).await, Some((1, vec![CAPPED, TARGET])));
+    assert_eq!(queue.released_within(25).await, None);
+    queue.bind(&[(CAPPED, 1)]);
+    assert_eq!(queue.released_within(3).await, Some((1, vec![CAPPED, TARGET])));
+    assert_eq!(queue.released_within(25).await, None, "each message that fits restarts the wait");
+    assert_eq!(queue.released_within(10).await, Some((2, vec![TARGET])));
+    assert_eq!(queue.kept_and_dropped(), (0, 0));
+}
+
+#[tokio::test]
+async fn kept_messages_stay_while_all_their_targets_are_full() {
+    let mut queue = Served::with_kept().await;
+    queue.bind(&[(CAPPED, 0), (TARGET, 0)]);
+    assert_eq!(queue.released_within(60).await, None);
+    queue.bind(&[(TARGET, 3)]);
+    assert_eq!(queue.released_within(25).await, None, "the other target may gain room too");
+    assert_eq!(queue.released_within(10).await, Some((3, vec![TARGET])));
+    assert_eq!(queue.released_within(60).await, None);
+    assert_eq!(queue.kept_and_dropped(), (1, 0));
 }
 
 #[tokio::test]

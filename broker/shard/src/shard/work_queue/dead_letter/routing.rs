@@ -73,7 +73,7 @@ impl Routing {
         self.reroute_at = None;
         self.has_rerouted = ctx.now < reroute_at;
         if has_changed || self.release.has_room(log, ctx) {
-            self.release = Release::default();
+            self.release.restart();
             log.machine_mut().retry_unroutable();
         } else if aside > 0 && self.release.is_waiting() {
             self.reroute_at = Some(ctx.now + ROOM_CHECK_INTERVAL);

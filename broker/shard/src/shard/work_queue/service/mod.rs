@@ -67,6 +67,7 @@ impl Service for WorkQueue {
         if behavior.keeps_failures || behavior.deduplication.is_some() || !has_exchange {
             log.machine_mut().presume_kept();
         }
+        log.inherit_restored_dead_letters();
         if let Some(start) = log.forced_epoch_start(ctx) {
             log.machine_mut().mark_held_back(start);
         }
