@@ -57,7 +57,7 @@ pub struct CommandLine {
 pub enum Command {
     /// Kill a leader under load in a local cluster and show that no message is lost
     Demo(DemoArgs),
-    /// Run a local development cluster, without ZooKeeper
+    /// Run a local development cluster, with or without ZooKeeper
     Dev(DevArgs),
     /// Run a broker
     Serve(Box<ServeArgs>),

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::clients::Clients;
+use super::coordinator::CoordinatorAddress;
 use crate::outcome::Failure;
 use crate::serve::ready::Ready;
 
@@ -23,9 +24,8 @@ use crate::serve::ready::Ready;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many bytes of a broker's log are shown when it fails to start.
 const TAIL_BYTES: u64 = 4_000;
-/// Drain timeout of a local broker. It is short because all brokers stop together, so there may be
-/// no successor.
-pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Drain timeout of a local broker. Half of it is for its clients' requests in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The parameters for starting or restarting a broker.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ pub struct BrokerSpec {
     pub protocols: Vec<(PortProtocol, String)>,
     pub data: PathBuf,
     pub log: PathBuf,
-    pub coordinator: String,
+    pub coordinator: CoordinatorAddress,
     pub session_timeout: Duration,
     /// Where the broker reports its clients, if it does.
     pub clients: Option<Clients>,
@@ -176,7 +176,10 @@ fn command(spec: &BrokerSpec, log: File) -> std::io::Result<Command> {
             "--admin-listen",
             &spec.admin_listen,
         ])
-        .args(["--embedded-coordinator", &spec.coordinator])
+        .args(match &spec.coordinator {
+            CoordinatorAddress::Embedded(address) => ["--embedded-coordinator", address.as_str()],
+            CoordinatorAddress::ZooKeeper(ensemble) => ["--zookeeper", ensemble.as_str()],
+        })
         .args(["--session-timeout-ms", &spec.session_timeout.as_millis().to_string()])
         .args(["--drain-timeout", &format!("{}ms", DRAIN_TIMEOUT.as_millis())])
         // A development cluster is often short-lived, so it should not write gigabytes up front.
@@ -205,7 +208,8 @@ fn command(spec: &BrokerSpec, log: File) -> std::io::Result<Command> {
     Ok(command)
 }
 
-fn tail(log: &Path) -> String {
+/// The end of a log file.
+pub(super) fn tail(log: &Path) -> String {
     let read = || -> std::io::Result<String> {
         let mut file = File::open(log)?;
         let bytes = file.metadata()?.len();

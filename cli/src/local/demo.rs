@@ -51,8 +51,9 @@ pub struct DemoArgs {
 pub async fn run(args: DemoArgs) -> Result<(), Failure> {
     let console = Console { bars: progress::multi_bar(), json: args.json };
     console.print(&format!(
-        "Starting {} as separate processes …",
-        counted(u64::from(args.brokers), "broker", "brokers")
+        "Starting {} as separate processes{} …",
+        counted(u64::from(args.brokers), "broker", "brokers"),
+        args.local.beside()
     ))?;
     let began = Instant::now();
     with_cluster(args.brokers, &args.local, OptionalPorts::DISABLED, async |cluster, signals| {

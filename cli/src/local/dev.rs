@@ -89,8 +89,8 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
         stream: Ports::if_given(args.stream_base_port),
     };
     match args.brokers {
-        1 => eprintln!("Starting 1 broker …"),
-        many => eprintln!("Starting {many} brokers …"),
+        1 => eprintln!("Starting 1 broker{} …", local.beside()),
+        many => eprintln!("Starting {many} brokers{} …", local.beside()),
     }
     let kept = local.data.clone();
     let ended = with_cluster(args.brokers, &local, ports, async |cluster, signals| {
@@ -165,7 +165,13 @@ pub(super) fn print_json(cluster: &LocalCluster) -> Result<(), Failure> {
             "log": spec.log.to_string_lossy(),
         })
     });
-    print_json_line(&json!({ "brokers": brokers.collect::<Vec<_>>() }))
+    let mut line = json!({ "brokers": brokers.collect::<Vec<_>>() });
+    if let Some(ensemble) = cluster.coordinator.connect_string() {
+        let servers = cluster.coordinator.servers().into_iter();
+        let servers = servers.map(|(address, pid)| json!({ "address": address, "pid": pid }));
+        line["zookeeper"] = json!({ "ensemble": ensemble, "servers": servers.collect::<Vec<_>>() });
+    }
+    print_json_line(&line)
 }
 
 pub(super) fn print_json_line(value: &serde_json::Value) -> Result<(), Failure> {
@@ -179,6 +185,12 @@ fn print_banner(cluster: &LocalCluster, kept: Option<&Path>) -> Result<(), Failu
     writeln!(out, "A cluster is running:\n")?;
     for (id, pid, clients, admin) in cluster.running() {
         writeln!(out, "  broker {id}   {clients}   process {pid}   http://{admin}/metrics")?;
+    }
+    if let Some(ensemble) = cluster.coordinator.connect_string() {
+        writeln!(out, "\nIts metadata is in ZooKeeper, at {ensemble}")?;
+        for (address, pid) in cluster.coordinator.servers() {
+            writeln!(out, "  server   {address}   process {pid}")?;
+        }
     }
     writeln!(out, "\nAMQP 0-9-1 clients can connect to any broker:\n")?;
     for address in cluster.amqp_addresses() {

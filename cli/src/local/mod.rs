@@ -1,14 +1,17 @@
 //! Local cluster for `dev` and `demo`. Each broker is a child process of this binary with its own
-//! directory and loopback ports. The embedded coordinator runs in this process.
+//! directory and loopback ports. The coordinator is the embedded one in this process, or ZooKeeper.
 
 mod chaos;
 pub mod child;
+pub mod chroot;
 mod clients;
 mod command;
+mod coordinator;
 mod counters;
 mod data_dir;
 pub mod demo;
 pub mod dev;
+mod ensemble;
 mod observed;
 mod ports;
 mod test_run;
@@ -17,14 +20,13 @@ mod tracker;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bellwether_coordinator::embedded::{Embedded, EmbeddedConfig, EmbeddedServer};
 use clap::Args;
-use tokio::net::TcpListener;
 
 use crate::outcome::Failure;
 use crate::signals::Signals;
 use child::{BrokerProcess, BrokerSpec};
 use clients::Clients;
+use coordinator::{Choice, CoordinatorAddress, LocalCoordinator};
 use data_dir::DataDir;
 use ports::{OptionalPorts, Ports};
 
@@ -41,6 +43,29 @@ pub struct LocalArgs {
     /// Keep data in this directory, instead of a temporary one that is removed on exit
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
+    /// Use ZooKeeper instead of the built-in coordinator: start three servers, or use a new chroot
+    /// in the running ensemble h1:2181,h2:2181
+    #[arg(long, value_name = "ENSEMBLE")]
+    pub zookeeper: Option<Option<String>>,
+}
+
+impl LocalArgs {
+    fn coordinator(&self) -> Choice<'_> {
+        match &self.zookeeper {
+            None => Choice::Embedded,
+            Some(None) => Choice::NewEnsemble,
+            Some(Some(ensemble)) => Choice::GivenEnsemble(ensemble),
+        }
+    }
+
+    /// The end of a sentence that announces the start of brokers.
+    fn beside(&self) -> &'static str {
+        match self.coordinator() {
+            Choice::Embedded => "",
+            Choice::NewEnsemble => " beside three ZooKeeper servers",
+            Choice::GivenEnsemble(_) => " beside your ZooKeeper ensemble",
+        }
+    }
 }
 
 /// The brokers of a local cluster, running or not, and their coordinator.
@@ -49,7 +74,7 @@ pub struct LocalCluster {
     brokers: Vec<LocalBroker>,
     folder: PathBuf,
     clients: Clients,
-    _coordinator: EmbeddedServer,
+    coordinator: LocalCoordinator,
 }
 
 #[derive(Debug)]
@@ -70,13 +95,14 @@ pub async fn with_cluster<T>(
 ) -> Result<T, Failure> {
     let mut signals = Signals::catch()?;
     let dir = DataDir::open(args.data.as_deref())?;
-    let mut cluster = LocalCluster::prepare(count, args, ports, dir.path()).await?;
+    let preparing = LocalCluster::prepare(count, args, ports, dir.path());
+    let mut cluster = signals.interruptible(preparing).await?;
     let worked = match signals.interruptible(cluster.start()).await {
         Ok(()) => work(&mut cluster, &mut signals).await,
         Err(failure) => Err(failure),
     };
     tokio::select! {
-        () = cluster.stop() => (),
+        () = cluster.stop(args.data.is_none()) => (),
         // Another signal skips the graceful stop. Dropping the cluster kills the brokers, which
         // loses no confirmed message.
         () = signals.next() => (),
@@ -94,8 +120,8 @@ impl LocalCluster {
         ports: OptionalPorts,
         dir: &Path,
     ) -> Result<LocalCluster, Failure> {
-        let coordinator = coordinator(dir).await?;
-        let address = coordinator.address().to_string();
+        let coordinator = LocalCoordinator::start(args.coordinator(), dir).await?;
+        let address = coordinator.address();
         let clients = Clients::default();
         let brokers = (0..count).map(|index| {
             let mut spec = spec(index, count, args.base_port, dir, &address)?;
@@ -106,7 +132,7 @@ impl LocalCluster {
             Ok(LocalBroker { spec, process: None, chosen: Some(ports) })
         });
         let brokers = brokers.collect::<Result<_, Failure>>()?;
-        Ok(LocalCluster { brokers, folder: dir.to_owned(), clients, _coordinator: coordinator })
+        Ok(LocalCluster { brokers, folder: dir.to_owned(), clients, coordinator })
     }
 
     /// Starts all brokers at once and waits until all are ready.
@@ -185,9 +211,10 @@ impl LocalCluster {
         }
     }
 
-    async fn stop(&mut self) {
+    async fn stop(&mut self, is_temporary: bool) {
         let running = self.brokers.iter_mut().filter_map(|broker| broker.process.as_mut());
         futures::future::join_all(running.map(BrokerProcess::stop)).await;
+        self.coordinator.stop(is_temporary).await;
     }
 }
 
@@ -235,18 +262,6 @@ impl LocalBroker {
     }
 }
 
-async fn coordinator(dir: &Path) -> Result<EmbeddedServer, Failure> {
-    let cannot = |error: &dyn std::fmt::Display| {
-        Failure::NotDone(format!("cannot start the embedded coordinator: {error}"))
-    };
-    let config =
-        EmbeddedConfig { data: Some(dir.join("coordinator")), ..EmbeddedConfig::default() };
-    let embedded = Embedded::start(config).map_err(|error| cannot(&error))?;
-    // Any free port will do, since only the brokers connect to it.
-    let listener = TcpListener::bind("127.0.0.1:0").await.map_err(|error| cannot(&error))?;
-    embedded.serve(listener).map_err(|error| cannot(&error))
-}
-
 /// Builds the spec of broker `index` out of `count`. Ports are counted from `base`, or picked by
 /// the OS.
 fn spec(
@@ -254,7 +269,7 @@ fn spec(
     count: u16,
     base: Option<u16>,
     dir: &Path,
-    coordinator: &str,
+    coordinator: &CoordinatorAddress,
 ) -> Result<BrokerSpec, Failure> {
     let port = |block: u16| match base {
         Some(base) if base > 0 => base.checked_add(block * count + index).ok_or_else(|| {
@@ -276,7 +291,7 @@ fn spec(
         protocols: Vec::new(),
         data: dir.join(format!("broker-{id}")),
         log: dir.join(format!("broker-{id}.log")),
-        coordinator: coordinator.to_owned(),
+        coordinator: coordinator.clone(),
         session_timeout: SESSION_TIMEOUT,
         clients: None,
     })

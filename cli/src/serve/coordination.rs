@@ -34,7 +34,7 @@ pub fn connector(args: &ServeArgs) -> Result<Arc<dyn Connector>, Failure> {
         args.settings.zookeeper_auth_scheme,
         tls,
     )?;
-    if auth.is_none() && args.settings.is_login_required() && !config.is_on_this_machine() {
+    if auth.is_none() && args.settings.forbids_login_bypass() && !config.is_on_this_machine() {
         return Err(Failure::usage(missing_auth_message(&config)));
     }
     // `open_ports` warns about an ensemble on other machines.
@@ -45,6 +45,19 @@ pub fn connector(args: &ServeArgs) -> Result<Arc<dyn Connector>, Failure> {
         );
     }
     Ok(Arc::new(ZooKeeperConnector::new(with_auth_and_tls(config, auth, tls)?)))
+}
+
+/// Refuses the hidden flags of `dev` outside its clusters, because `guest` has full access.
+pub fn check_development_flags(args: &ServeArgs) -> Result<(), Failure> {
+    let is_local_cluster = args.embedded_coordinator.is_some()
+        || args.settings.zookeeper.as_deref().is_some_and(crate::local::chroot::is_local);
+    if (args.amqp_guest || args.report_clients) && !is_local_cluster {
+        return Err(Failure::usage(
+            "--amqp-guest and --report-clients are only for the brokers of `bellwether dev`; \
+             create a user with `bellwether user add`",
+        ));
+    }
+    Ok(())
 }
 
 /// The secret that encrypts the password verifiers in the broker's metadata copy.

@@ -78,10 +78,10 @@ pub struct ServeArgs {
     #[arg(long, value_name = "HOST:PORT", hide = true, conflicts_with = "zookeeper")]
     pub embedded_coordinator: Option<String>,
     /// Give the login guest/guest full access from loopback, as `dev` does
-    #[arg(long, hide = true, requires = "embedded_coordinator", conflicts_with = "zookeeper")]
+    #[arg(long, hide = true)]
     pub amqp_guest: bool,
     /// Report each client on standard output, for the summary of `dev`
-    #[arg(long, hide = true, requires = "embedded_coordinator")]
+    #[arg(long, hide = true)]
     pub report_clients: bool,
     /// Exit immediately when standard input closes
     #[arg(long, hide = true)]
@@ -99,6 +99,7 @@ pub async fn run(
     let variables = || std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     layers::check_environment(variables()).map_err(Failure::usage)?;
     let mut warnings = [warnings.to_vec(), layers::environment_warnings(variables())].concat();
+    coordination::check_development_flags(&args)?;
     warnings.extend(standalone::resolve(&mut args)?);
     if args.print_config {
         std::io::stdout().write_all(layers::print(matches, file).as_bytes())?;
@@ -118,7 +119,7 @@ pub async fn run(
     let log = logs::start(args.settings.log_format, args.settings.log.as_deref())?;
     warnings.iter().for_each(|warning| warn!("{warning}"));
 
-    let mut signals = Signals::catch()?;
+    let mut signals = Signals::catch_for_broker()?;
     let gone = if args.exit_with_stdin { parent_exit_token() } else { CancellationToken::new() };
     let inputs = ReloadInputs { arguments, values: layers::values(matches), log };
     let starting = start(&args, &file.identity, inputs);
@@ -227,6 +228,9 @@ async fn start(
     let open_ports = open_ports::find(settings, &checked);
     for port in &open_ports {
         warn!("{}", open_ports::warning(port));
+    }
+    if let Some(notice) = settings.login_notice() {
+        tracing::info!("{notice}");
     }
     let (listeners, addresses) =
         addresses::bind(settings, tls).await.map_err(|error| match error {
