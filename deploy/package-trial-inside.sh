@@ -45,6 +45,9 @@ is "active" inactive "$(systemctl is-active bellwether || true)"
 systemd-analyze verify bellwether.service || fail "the unit is wrong"
 bellwether --version
 
+step "The chaos test, without a checkout or a compiler"
+PATH="$(dirname "$java"):$PATH" bellwether-chaos --minutes 0.2 --faults kill --seed 1 --rate 20 || fail "the chaos test"
+
 step "Start without a number and an ensemble: refused at once, with what is missing"
 ! systemctl start bellwether || fail "it started without a configuration"
 is "after a wrong configuration" failed "$(systemctl is-active bellwether || true)"

@@ -6,8 +6,8 @@
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 package="$(readlink -f "${1:?package-trial.sh: which package?}")"
-# Booting, and the watchdog's 20 s, are most of it.
-seconds_max=300
+# Booting, the chaos test and the watchdog's 20 s are most of it.
+seconds_max=480
 
 folder="$(mktemp -d)"
 trap 'rm -rf --one-file-system "$folder"' EXIT

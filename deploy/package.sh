@@ -6,7 +6,7 @@
 #
 # --links     only check that the packaged manual has every file that it links to; builds nothing
 # --try       the trial (deploy/package-trial.sh): as root, and some 300 MB below $TMPDIR while it lasts
-# --no-build  package the release binary that there is
+# --no-build  package the release binaries that there are: bellwether and chaos
 # --fast      a larger package, sooner
 #
 # It needs Rust, and apt-get (as root or with sudo) for the rest. The package is left in target/debian, cargo-deb in target/tools.
@@ -46,6 +46,7 @@ install_tools() {
         command -v systemd-nspawn >/dev/null || missing+=(systemd-container)
         command -v java >/dev/null || missing+=(default-jre-headless)
         [ -e /usr/share/java/zookeeper.jar ] || missing+=(zookeeper)
+        [ -e /usr/share/java/netty-codec.jar ] || missing+=(libnetty-java)
     fi
     if [ ${#missing[@]} -gt 0 ]; then
         command -v apt-get >/dev/null || { echo "package.sh: ${missing[*]} (Debian's names) are missing, and there is no apt-get here" >&2; exit 1; }
@@ -62,9 +63,9 @@ install_tools() {
     fi
 }
 
-# Owner, mode and name of everything that is not a folder; the name of the file with the symbols is a checksum.
+# Owner, mode and name of everything that is not a folder; the files with the symbols, whose names are checksums, count as one.
 contents() {
-    dpkg-deb -c "$1" | awk '$1 !~ /^d/ { sub(/debug\/.build-id\/.*$/, "debug/.build-id/…", $6); print $1, $2, $6 }' | sort -k3
+    dpkg-deb -c "$1" | awk '$1 !~ /^d/ { sub(/debug\/.build-id\/.*$/, "debug/.build-id/…", $6); print $1, $2, $6 }' | sort -k3 | uniq
 }
 
 manual_files() {
@@ -76,9 +77,14 @@ expected() {
     cat <<'END'
 -rw-r----- 0/0 ./etc/bellwether/bellwether.toml
 -rwxr-xr-x 0/0 ./usr/bin/bellwether
+-rwxr-xr-x 0/0 ./usr/bin/bellwether-chaos
+-rwxr-xr-x 0/0 ./usr/lib/bellwether/chaos
 -rw-r--r-- 0/0 ./usr/lib/debug/.build-id/…
 -rw-r--r-- 0/0 ./usr/lib/systemd/system/bellwether.service
 -rw-r--r-- 0/0 ./usr/share/bash-completion/completions/bellwether
+-rwxr-xr-x 0/0 ./usr/share/bellwether/faults/compose.sh
+-rwxr-xr-x 0/0 ./usr/share/bellwether/faults/kubernetes.sh
+-rwxr-xr-x 0/0 ./usr/share/bellwether/faults/ssh.sh
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/changelog.Debian.gz
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/copyright
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/examples/alerts.yml
@@ -153,7 +159,12 @@ fi
 
 install_tools
 cd "$root"
-[ "$build" = no ] || CARGO_PROFILE_RELEASE_DEBUG=line-tables-only cargo build --release --locked -p bellwether-cli
+if [ "$build" = yes ]; then
+    export CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
+    # Two builds, so that the driver's dependencies cannot add features to the broker's.
+    cargo build --release --locked -p bellwether-cli
+    cargo build --release --locked -p bellwether-integration-tests --bin chaos
+fi
 generate
 package="$(PATH="$target/tools/bin:$PATH" cargo deb --quiet --no-build --locked "${speed[@]}" -p bellwether-cli | tail -n 1)"
 [ -f "$package" ] || { echo "package.sh: cargo deb has left no package" >&2; exit 1; }

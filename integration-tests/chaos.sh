@@ -1,19 +1,24 @@
 #!/usr/bin/env bash
-# Chaos: three brokers on a ZooKeeper ensemble of three, under load and under faults drawn from a seed; then everything
-# is healed and drained, and a checker says whether a promise was broken. Try:
+# The chaos test: runs three brokers beside three ZooKeeper servers under load, and injects faults
+# that it draws from a seed. It then heals the faults, and checks every message. The Debian package
+# installs this script as bellwether-chaos. Try:
 #
-#   integration-tests/chaos.sh --release --minutes 10
-#   integration-tests/chaos.sh --minutes 2 --faults kill,pause --seed 7
-#   integration-tests/chaos.sh --minutes 5 --faults partition,combo --report chaos.html
-#   integration-tests/chaos.sh --attach broker-1:7400 --faults drain
-#   integration-tests/chaos.sh --attach broker-1:7400 --fault-command 'integration-tests/faults/ssh.sh kill'
+#   chaos.sh --minutes 2 --faults kill,pause --seed 7
+#   chaos.sh --minutes 5 --faults partition,combo --report chaos.html
+#   chaos.sh --attach broker-1:7400 --faults drain
+#   chaos.sh --attach broker-1:7400 --fault-command 'integration-tests/faults/ssh.sh kill'
 #
-# docs/use/test-a-failover.md explains them. --help-all builds the driver, and lists every flag and fault.
+# The package has the fault commands in /usr/share/bellwether/faults. The manual's page "Test a
+# failover" explains them, and --help-all lists every flag and fault.
 #
-# It shares the light build of `cargo demo`. With --release it uses the optimized build and the full load.
-# Its own cluster runs on loopback, in a folder that is removed when nothing was violated, and ends with this script.
+# The script builds nothing if it finds a driver: $CHAOS_BIN, that of its own package, or that of
+# the package of $BELLWETHER_BIN. Otherwise it shares the light build of `cargo demo`, or with
+# --release uses the optimized build and the full load.
+#
+# Its own cluster runs on loopback and ends with the script. A clean run removes its directory.
 set -euo pipefail
-here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
+script="$(readlink -f "${BASH_SOURCE[0]}")"
+here="$(dirname "$script")"
 
 build=(--profile light --no-default-features --features bellwether-cli/light)
 profile=light
@@ -21,7 +26,7 @@ arguments=()
 attached=no
 for argument in "$@"; do
     case "$argument" in
-        --help | -h) sed -n '2,/^set /s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 0 ;;
+        --help | -h) sed -n '2,/^set /s/^# \{0,1\}//p' "$script"; exit 0 ;;
         --help-all) attached=yes argument=--help ;;
         --attach | --attach=*) attached=yes ;;
     esac
@@ -32,6 +37,17 @@ for argument in "$@"; do
         arguments+=("$argument")
     fi
 done
+
+# Runs the driver of the package whose programs are in directory $1, if there is one.
+try_package() {
+    local driver="${CHAOS_BIN:-$1/../lib/bellwether/chaos}"
+    [ -n "${CHAOS_BIN:-}" ] || [ -x "$driver" ] || return 0
+    [ ! -x "$1/bellwether" ] || export BELLWETHER_BIN="${BELLWETHER_BIN:-$1/bellwether}"
+    export CHAOS_SHIM_DIR="${CHAOS_SHIM_DIR:-${XDG_CACHE_HOME:-${HOME:-$PWD}/.cache}/bellwether-chaos}"
+    exec "$driver" "${arguments[@]}"
+}
+try_package "$here"
+[ -z "${BELLWETHER_BIN:-}" ] || try_package "$(dirname "$(readlink -f "$BELLWETHER_BIN")")"
 
 # Light brokers cannot carry the full load.
 [ "$profile" = release ] || [ -n "${BELLWETHER_BIN:-}" ] || arguments+=(--small)

@@ -4,10 +4,12 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
 import tempfile
+import tomllib
 import unittest
 from pathlib import Path
 
@@ -144,6 +146,23 @@ class Dev(unittest.TestCase):
 
         self.assertNotIn("--manifest-path", chaos("--help"))
         self.assertRegex(chaos("--attach=a:1"), "Cargo.toml -p bellwether-integration-tests --bin chaos --")
+
+    def test_the_packaged_script_runs_the_packaged_driver_without_cargo(self):
+        root = Path(self.enterContext(tempfile.TemporaryDirectory())).resolve()
+        manifest = tomllib.loads((REPOSITORY / "cli/Cargo.toml").read_text())
+        places = {Path(source).name: root / to for source, to, _ in manifest["package"]["metadata"]["deb"]["assets"]}
+        script, broker, driver = places["chaos.sh"], places["bellwether"] / "bellwether", places["chaos"] / "chaos"
+        for stand_in in (broker, driver):
+            stand_in.parent.mkdir(parents=True)
+            stand_in.write_text('#!/bin/sh\necho "$BELLWETHER_BIN" "$CHAOS_SHIM_DIR" "$@"\n')
+            stand_in.chmod(0o755)
+        checkout = REPOSITORY / "integration-tests/chaos.sh"
+        shutil.copy(checkout, script)
+
+        for program, variables in [(script, {}), (checkout, {"BELLWETHER_BIN": broker})]:
+            for flag in ("--minutes=1", "--attach=a:1"):
+                output = subprocess.check_output([program, flag], env={"PATH": "/bin", "HOME": root} | variables)
+                self.assertEqual(output.decode(), f"{broker} {root}/.cache/bellwether-chaos {flag}\n")
 
 
 class LocalCluster(ClusterTest):

@@ -8,6 +8,15 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, ensure};
 
+/// The shims' sources are part of the binary, because the packaged driver has no checkout.
+const SOURCES: [(&str, &str); 5] = [
+    ("bad_disk", include_str!("../preload/bad_disk.c")),
+    ("detour", include_str!("../preload/detour.c")),
+    ("power_loss", include_str!("../preload/power_loss.c")),
+    ("slow_disk", include_str!("../preload/slow_disk.c")),
+    ("wrong_clock", include_str!("../preload/wrong_clock.c")),
+];
+
 /// How the power-loss shim treats `fsync` and `fdatasync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syncs {
@@ -90,24 +99,35 @@ fn library(name: &str, built: &Built) -> Result<PathBuf> {
 }
 
 fn build(name: &str) -> Result<PathBuf> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("preload/{name}.c"));
-    let text = std::fs::read(&source).with_context(|| format!("reading {}", source.display()))?;
-    let dir = crate::binary::target_folder().join("preload");
-    std::fs::create_dir_all(&dir)?;
-    let library = dir.join(format!("{name}-{:08x}.so", crc32c::crc32c(&text)));
+    let (_, text) = SOURCES.iter().find(|(known, _)| *known == name).context("an unknown shim")?;
+    // An installed driver has no target directory, so its script names another one.
+    let dir = match std::env::var_os("CHAOS_SHIM_DIR") {
+        Some(named) => std::path::absolute(named)?,
+        None => crate::binary::target_folder().join("preload"),
+    };
+    std::fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
+    let library = dir.join(format!("{name}-{:08x}.so", crc32c::crc32c(text.as_bytes())));
     if library.exists() {
         return Ok(library);
     }
     // Build under a temporary name, because another test process may be building or loading it.
     let aside = dir.join(format!("{name}-{}.so", std::process::id()));
+    let source = tempfile::Builder::new().prefix(name).suffix(".c").tempfile_in(&dir)?;
+    std::fs::write(source.path(), text)?;
     let compiler = std::env::var_os("CC").unwrap_or_else(|| "cc".into());
     let built = Command::new(&compiler)
         .args(["-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-o"])
         .arg(&aside)
-        .arg(&source)
+        .arg(source.path())
         .args(["-ldl", "-lpthread"])
         .output()
-        .with_context(|| format!("running {}", compiler.display()))?;
+        .with_context(|| {
+            format!(
+                "running {}: faults of disks, clocks and the network need a C compiler; install \
+                 gcc and libc6-dev, or choose --faults kill,pause",
+                compiler.display()
+            )
+        })?;
     ensure!(
         built.status.success(),
         "building the shim: {}",

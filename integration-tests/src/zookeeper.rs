@@ -451,7 +451,7 @@ fn ensure_installed() -> Result<()> {
     let missing: Vec<&str> = jars.filter(|jar| !Path::new(jar).exists()).collect();
     ensure!(
         missing.is_empty() && on_path("java") && on_path("setpriv"),
-        "ZooKeeper is not installed{}: run ./test.sh, which installs it, or \
+        "ZooKeeper is not installed{}: run \
          `apt-get install -y --no-install-recommends zookeeper libnetty-java util-linux`",
         if missing.is_empty() {
             String::new()
