@@ -16,13 +16,23 @@ pub enum SignalRequest {
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
-    /// SIGHUP: a reload request for a broker, and a closed terminal for other commands.
-    hangup: Signal,
+    /// SIGHUP: a reload request for a broker, and a closed terminal for other commands. `None`
+    /// if it stays ignored.
+    hangup: Option<Signal>,
 }
 
 impl Signals {
-    /// Installs the signal handlers.
+    /// Installs the signal handlers of a command. SIGHUP stays ignored if it is, as under `nohup`.
     pub fn catch() -> Result<Signals, Failure> {
+        Signals::install(!is_hangup_ignored())
+    }
+
+    /// Installs the signal handlers of a broker, which reloads on SIGHUP even under `nohup`.
+    pub fn catch_for_broker() -> Result<Signals, Failure> {
+        Signals::install(true)
+    }
+
+    fn install(with_hangup: bool) -> Result<Signals, Failure> {
         let catch = |kind| {
             signal(kind).map_err(|error| {
                 Failure::NotDone(format!("cannot install signal handlers: {error}"))
@@ -31,7 +41,7 @@ impl Signals {
         Ok(Signals {
             terminate: catch(SignalKind::terminate())?,
             interrupt: catch(SignalKind::interrupt())?,
-            hangup: catch(SignalKind::hangup())?,
+            hangup: with_hangup.then(|| catch(SignalKind::hangup())).transpose()?,
         })
     }
 
@@ -40,7 +50,7 @@ impl Signals {
         tokio::select! {
             _ = self.terminate.recv() => SignalRequest::Stop,
             _ = self.interrupt.recv() => SignalRequest::Stop,
-            _ = self.hangup.recv() => SignalRequest::Reload,
+            () = receive(&mut self.hangup) => SignalRequest::Reload,
         }
     }
 
@@ -77,9 +87,25 @@ impl Signals {
         tokio::select! {
             _ = self.terminate.recv() => SignalKind::terminate(),
             _ = self.interrupt.recv() => SignalKind::interrupt(),
-            _ = self.hangup.recv() => SignalKind::hangup(),
+            () = receive(&mut self.hangup) => SignalKind::hangup(),
         }
     }
+}
+
+async fn receive(signal: &mut Option<Signal>) {
+    match signal {
+        Some(signal) => _ = signal.recv().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Asks `/proc`, because `sigaction` needs unsafe code. Without `/proc`, the answer is no.
+fn is_hangup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    let hangup_bit = 1 << (SignalKind::hangup().as_raw_value() - 1);
+    mask.is_some_and(|mask| mask & hangup_bit != 0)
 }
 
 /// Returns a token that is cancelled when standard input closes. The parent holds the other end of

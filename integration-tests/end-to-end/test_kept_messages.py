@@ -171,6 +171,15 @@ class Room(KeptTest):
 
 
 class Operations(KeptTest):
+    def test_a_redrive_counts_bytes_as_the_limit_does(self):
+        self.declare("jobs", dead_letter_exchange="none", max_length_bytes=10)
+        for body in ("12345", "67890"):
+            self.publish("", "jobs", body, headers={"note": "x" * 200})
+            self.channel.basic_reject(self.get("jobs")[0].delivery_tag, requeue=False)
+        self.wait_for_kept("jobs", rejected=2)
+        self.assertEqual(self.cli("queue redrive jobs")["moved"], {"jobs": 2})
+        self.assertEqual(self.bodies("jobs", 2), ["12345", "67890"])
+
     def test_a_policy_with_at_most_once_discards_only_them(self):
         for kind in ("classic", "quorum"):
             self.declare(kind, queue_type=kind, dead_letter_exchange="none")

@@ -2,12 +2,14 @@
 
 import json
 import os
+import pty
 import re
 import signal
 import struct
 import subprocess
 import unittest
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -305,29 +307,55 @@ class Policies(LossTest):
         path = f"/api/definitions/{self.vhost}?{query}"
         return str(self.expect(200, self.http.post(path, {"policies": policies} | sections))["notes"])
 
+    def refusal(self, line):
+        """What a command says that needs `--yes`."""
+        done = self.attempt(line)
+        self.assertEqual(done.returncode, 2, done.stderr)
+        self.assertIn("--yes", done.stderr)
+        return done.stderr
+
+    def answer(self, line, reply, meanwhile=lambda: None):
+        """Runs a command on a terminal, answers its question, and returns its exit code."""
+        keyboard, terminal = pty.openpty()
+        self.addCleanup(os.close, keyboard)
+        words = line.replace("FILE", str(self.file)).split()
+        command = [binary(), *words, "--vhost", self.vhost, "--connect", self.cluster.broker(1).address]
+        with subprocess.Popen(command, stdin=terminal, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as running:
+            os.close(terminal)
+            said = b""
+            while not said.endswith(b"[y/N] "):
+                more = running.stderr.read1()
+                self.assertTrue(more, said)
+                said += more
+            meanwhile()
+            os.write(keyboard, reply.encode() + b"\n")
+            return running.wait(TIMEOUT_SECONDS)
+
     def expect_nothing_dropped(self):
         self.assertEqual((self.depth("orders"), self.depth("mails")), (10, 10))
 
-    def test_an_import_sets_its_policies_in_a_safe_order(self):
-        self.expect(204, self.load(policy("all", "", 0, 1), policy("both", "orders|mails", 9, 99)))
-        self.expect(204, self.load(policy("both", "orders", 9, 99), policy("mails", "mails", 5, 99)))
-        self.expect_nothing_dropped()
-        swapped = (policy("both", "mails", 9, 99), policy("mails", "orders", 5, 99))
-        self.assertIn("temporary policy", self.warnings(*swapped, query="dry_run=true"))
+    def test_an_import_swaps_two_policies_without_dropping_anything(self):
+        self.expect(204, self.load(policy("all", "", 0, 1), policy("a", "orders", 9, 99), policy("b", "mails", 5, 99)))
+        self.assertEqual(self.warnings(policy("a", "mails", 9, 99), policy("b", "orders", 5, 99)), "[]")
         self.expect_nothing_dropped()
 
-    def test_an_import_without_a_safe_order_spares_the_fuller_queue(self):
-        self.expect(204, self.load(policy("all", "", 0, 1), policy("a", "orders", 9, 99), policy("b", "mails", 5, 99)))
-        self.channel.queue_purge("mails")
-        self.assertIn("queue mails", self.warnings(policy("a", "mails", 9, 99), policy("b", "orders", 5, 99)))
-        self.assertEqual(self.depth("orders"), 10)
+    def test_an_import_changes_policies_and_operator_policies_together(self):
+        def load(overflow, cap):
+            own = {"name": "own", "pattern": "", "definition": {"overflow": overflow}}
+            value = {"pattern": "", "definition": {"max-length": cap}}
+            self.expect(204, self.load(own, parameters=[{"component": "operator_policy", "name": "cap", "value": value}]))
+
+        for _ in range(10):
+            load("reject-publish", 1)
+            load("drop-head", 99)
+        self.expect_nothing_dropped()
 
     def test_an_import_raises_a_limit_and_adds_a_queue_without_a_warning(self):
         self.expect(204, self.load(policy("all", "", 0, 20, dead_letter_exchange="amq.fanout")))
         raised = policy("all", "", 0, 99, dead_letter_exchange="amq.fanout")
         self.assertEqual(self.warnings(raised, queues=[{"name": "new", "durable": True}]), "[]")
 
-    def test_a_restore_sets_operator_policies_in_a_safe_order(self):
+    def test_a_restore_sets_a_cap_together_with_its_exception(self):
         self.cli("operator-policy set spared orders|mails --max-length 99 --priority 9")
         self.cli("operator-policy set all .* --max-length 1")
         self.cli("backup FILE")
@@ -336,30 +364,27 @@ class Policies(LossTest):
         self.cli("restore FILE")
         self.expect_nothing_dropped()
 
-    def test_an_import_never_leaves_an_exchange_without_its_alternate(self):
-        def alternate(name, pattern):
-            return {"name": name, "pattern": pattern, "definition": {"alternate-exchange": "amq.fanout"}}
+    def test_a_new_queue_drops_nothing_until_its_import_has_finished(self):
+        self.expect(204, self.load(policy("all", "", 0, 10)))
+        bindings = [
+            {"source": "amq.direct", "destination": "new", "destination_type": "queue", "routing_key": str(key)}
+            for key in range(900)
+        ]
+        document = {"policies": [policy("long", "new", 9, 15)], "queues": [{"name": "new", "durable": True}]}
+        self.file.write_text(json.dumps(document | {"bindings": bindings}))
+        command = [binary(), "restore", self.file, "--vhost", self.vhost, "--connect", self.cluster.broker(1).address]
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL) as interrupted:
+            while self.http.get(f"/api/queues/{self.vhost}/new").status != 200:
+                self.assertIsNone(interrupted.poll())
+            interrupted.kill()
+        self.expect(404, self.http.get(f"/api/policies/{self.vhost}/long"))
+        self.publish("", "new", *range(20))
+        self.assertEqual(self.depth("new"), 20)
+        self.assertIn("an import has not finished", json.dumps(self.cli("queue describe new")))
 
-        for exchange in ("shop", "billing"):
-            self.channel.exchange_declare(exchange)
-        self.expect(204, self.load(alternate("a", "shop|billing")))
-        self.expect(204, self.load(alternate("a", "billing"), alternate("b", "shop")))
-        self.assertIn("exchange billing", self.warnings(alternate("a", "shop"), alternate("b", "billing")))
-
-    def test_an_import_never_interrupts_a_federation(self):
-        def federated(name, pattern):
-            return {"name": name, "pattern": pattern, "definition": {"federation-upstream": "west"}}
-
-        for exchange in ("shop", "billing"):
-            self.channel.exchange_declare(exchange)
-        self.expect(204, self.load(federated("a", "shop|billing")))
-        self.expect(204, self.load(federated("a", "billing"), federated("b", "shop")))
-        self.assertIn("exchange billing", self.warnings(federated("a", "shop"), federated("b", "billing")))
-
-    def test_an_import_warns_of_a_new_queue_under_a_limit_that_will_not_apply(self):
-        self.expect(204, self.load(policy("all", "", 0, 20)))
-        exception = policy("long", "orders|new", 9, 99, dead_letter_exchange="amq.fanout")
-        self.assertIn("queue new", self.warnings(exception, queues=[{"name": "new", "durable": True}]))
+        self.assertIn("5 from queue new", self.refusal("restore FILE"))
+        self.cli("restore FILE --yes")
+        self.wait_for("new", ready=15)
 
     def test_an_imported_limit_finds_the_route_of_its_dead_letters(self):
         limit = policy("short", "orders", 0, 1, dead_letter_exchange="", dead_letter_routing_key="dead")
@@ -367,17 +392,10 @@ class Policies(LossTest):
         self.wait_for("dead", ready=9)
 
     def test_a_new_wait_queue_has_its_ttl_before_anything_feeds_it(self):
-        feeds = policy("feeds", "orders", 0, 99, dead_letter_exchange="", dead_letter_routing_key="wait")
-        del feeds["definition"]["max-length"]
-        waits = policy("waits", "wait", 0, 99, message_ttl=1, dead_letter_exchange="")
+        feeds = policy("feeds", "orders", 0, 1, dead_letter_exchange="", dead_letter_routing_key="wait")
+        waits = policy("waits", "wait", 0, 99, message_ttl=1, dead_letter_exchange="", dead_letter_routing_key="mails")
         self.expect(204, self.load(feeds, waits, queues=[{"name": "wait", "durable": True}]))
-        log = Path(self.cluster.broker(1).log)
-
-        def audited():
-            names = re.findall(r"(feeds|waits) for", log.read_text())
-            return len(names) >= 2 and names
-
-        self.assertEqual(eventually("both policies are audited", audited)[0], "waits")
+        self.wait_for("mails", ready=19)
 
     def test_imported_dead_letters_find_the_new_limits_of_their_targets(self):
         def forwards(name, source, target):
@@ -401,6 +419,66 @@ class Policies(LossTest):
         self.channel.queue_delete("keyed")
         self.expect(204, self.http.post(path, exported))
         self.assertEqual(self.expect(200, self.http.get(path)), exported)
+
+    def test_a_command_that_would_destroy_messages_needs_yes(self):
+        for kind in ("policy", "operator-policy"):
+            self.assertIn("6 from queue orders", self.refusal(f"{kind} set all orders --max-length 4"))
+            self.assertIn("deletes queue orders", self.refusal(f"{kind} set all orders --expires 1h"))
+            self.cli(f"{kind} set spared orders --max-length 99 --priority 9")
+            self.cli(f"{kind} set all orders --max-length 4")
+            self.refusal(f"{kind} delete spared")
+        self.refusal("link federate spared orders --apply-to exchanges")
+        self.expect_nothing_dropped()
+        self.assertEqual(self.cli("policy delete spared --yes")["destroyed_messages"], 6)
+        self.wait_for("orders", ready=4)
+
+    def test_a_command_asks_on_a_terminal(self):
+        self.assertEqual(self.answer("policy set short orders --max-length 4", "n"), 1)
+        self.file.write_text(json.dumps({"policies": [policy("short", "orders", 0, 4)]}))
+        overtake = partial(self.cli, "policy set short orders --max-length 50")
+        self.assertEqual(self.answer("restore FILE --replace", "y", overtake), 1)
+        self.expect_nothing_dropped()
+        self.assertEqual(self.answer("restore FILE --replace", "y"), 0)
+        self.wait_for("orders", ready=4)
+
+    def test_every_kind_of_restore_previews_its_policies_and_needs_yes(self):
+        self.cli("policy set short later --max-length 4")
+        self.cli("backup FILE.json")
+        self.cli("policy delete short")
+        self.file.write_text(json.dumps({"policies": [policy("short", "later", 0, 4)]}))
+        self.declare("later")
+        self.publish("", "later", *range(10))
+        for restore in ("restore FILE", "restore FILE.json"):
+            self.assertEqual(self.cli(f"{restore} --dry-run")["loss"]["destroyed_messages"], 6)
+            self.assertIn("6 from queue later", self.refusal(restore))
+        self.assertEqual(self.depth("later"), 10)
+        self.cli("restore FILE.json --yes")
+        self.wait_for("later", ready=4)
+
+    def test_dead_letters_count_as_destroyed_unless_a_queue_has_room_for_them(self):
+        self.declare("small", max_length=2)
+        self.declare("dead", "amq.fanout", "")
+        limit = "policy set short orders --max-length 4 --dead-letter-exchange"
+        misspelt = self.refusal(f"{limit} dead")
+        self.assertIn('no dead-letter exchange "dead"', misspelt)
+        self.assertNotIn("as dead letters", misspelt)
+        self.assertIn("to no queue", self.refusal(f"{limit} amq.direct"))
+        self.assertIn("queue small then overflows", self.refusal(f"{limit}= --dead-letter-routing-key small"))
+        self.assertEqual(self.cli(f"{limit} amq.fanout")["destroyed_messages"], 0)
+        self.wait_for("dead", ready=6)
+
+    def test_rabbitmqs_routes_never_ask_and_log_the_estimate(self):
+        self.expect(201, self.http.put(f"/api/policies/{self.vhost}/p", policy("p", "orders", 0, 9)))
+        self.expect(201, self.http.put(f"/api/operator-policies/{self.vhost}/o", policy("o", "mails", 0, 8)))
+        self.expect(204, self.load(policy("p", "orders", 0, 6)))
+        log = Path(self.cluster.broker(1).log)
+        for estimate in ("1 from queue orders", "2 from queue mails", "3 from queue orders"):
+            eventually(estimate, partial(lambda it: re.search(f"{self.vhost}.*{it}", log.read_text()), estimate))
+
+    def test_an_import_names_the_limits_that_it_keeps(self):
+        self.expect(204, self.http.put(f"/api/vhost-limits/{self.vhost}/max-connections", {"value": 50}))
+        limits = {"component": "vhost-limits", "name": "limits", "value": {"max-queues": 9}}
+        self.assertIn("it keeps max-connections 50", self.warnings(parameters=[limits]))
 
     def test_every_command_says_what_it_drops(self):
         for kind in ("policy", "operator-policy"):
@@ -723,7 +801,7 @@ class TopicLog(unittest.TestCase):
         server = self.enterContext(Server(listeners=["mqtt"], admin=login))
         with closing(MqttClient(f"mqtt://{server.addresses['mqtt']}", "a", True, login)) as device:
             device.subscribe("wanted")
-        server.cli("publish", "--exchange=amq.topic", "--key=other", stdin="old\n" * 100_000)
+        server.cli("publish", "--exchange=amq.topic", "--key=other", "--allow-unroutable", stdin="old\n" * 100_000)
         server.restart()
         address = pika.URLParameters(f"amqp://{':'.join(login)}@{server.addresses['amqp']}")
         with pika.BlockingConnection(address) as connection:

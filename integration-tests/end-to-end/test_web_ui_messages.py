@@ -122,20 +122,22 @@ class DailyWork(BrowserTest, QueueTest):
         self.visit("queues", query="?q=bulk.")
         self.browser.see("td", "quorum")
         self.browser.see("td", "short")
-        self.browser.click("", "[aria-label='Select all on this page']")
-        self.browser.click("", "[aria-label='Select bulk.b']")
-        self.browser.click("Pause")
-        self.browser.submit()
+
+        def apply(action):
+            self.browser.click("", "[aria-label='Select all on this page']")
+            self.browser.click("", "[aria-label='Select bulk.b']")
+            self.browser.click(action)
+            self.browser.submit()
+            self.assertFalse(self.browser.has("input:checked"), "an action clears its ticks")
+
+        apply("Pause")
         self.browser.see("tbody tr:first-child", "Paused")
         self.browser.see("tbody tr:last-child", "Paused")
         self.assertFalse(self.queue("bulk.b")["paused"])
-        for action in ("Resume", "Purge"):
-            self.browser.click(action)
-            self.browser.submit()
-            self.browser.see("button", "Pause")
+        apply("Resume")
+        apply("Purge")
         self.assertEqual([self.bodies(name) for name in names], [[], ["kept"], []])
-        self.browser.click("Delete")
-        self.browser.submit()
+        apply("Delete")
         self.browser.see(".card-foot", "1–1 of 1")
 
     def test_a_failure_on_one_queue_leaves_the_others_done(self):
@@ -166,7 +168,7 @@ class DailyWork(BrowserTest, QueueTest):
 
         def is_named():
             nonlocal sent
-            self.cluster.cli("publish", "--exchange=events", "--count=10", "--rate=10")
+            self.cluster.cli("publish", "--exchange=events", "--count=10", "--rate=10", "--allow-unroutable")
             sent += 10
             return self.browser.has(".issue a", "events")
 

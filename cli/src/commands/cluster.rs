@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use bellwether_client::admin::{ClusterStatus, Drain, DrainError};
 use bellwether_client::{BrokerId, Client};
 use bellwether_cluster::config::reload::MIN_RACKS;
+use bellwether_management::operations::stop_impact;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -357,6 +358,11 @@ async fn drain_broker(
     if before.replicas > 0 {
         rack_warnings::before_drain(client, &status, BrokerId(broker)).await?;
     }
+    // Replicas that move away need the broker only until they have moved.
+    let returns_early = how.dry_run || how.no_wait;
+    if wanted == DrainGoal::Leaderships || returns_early || !stuck.is_empty() {
+        warn_of_stop(client, BrokerId(broker)).await;
+    }
     if how.dry_run {
         let mut text = format!("would move {} away from broker {broker}", before.description());
         if wanted == (DrainGoal::Retired { discard_set_aside: true })
@@ -400,6 +406,20 @@ async fn drain_broker(
         (_, _) => format!("{} moved away from broker {broker}", before.description()),
     };
     print_result(json, broker, &format!("{done}: {next}"))
+}
+
+/// Names the queues that need `broker` to run. The drain does not depend on the answer.
+async fn warn_of_stop(client: &Client, broker: BrokerId) {
+    match stop_impact::queues_needing(client, broker).await {
+        Ok(queues) => {
+            if let Some(warning) = stop_impact::warning(broker, &queues) {
+                print_warning(&warning);
+            }
+        }
+        Err(error) => print_warning(&format!(
+            "it is unknown whether stopping broker {broker} would take queues below min-isr: {error}"
+        )),
+    }
 }
 
 async fn discard_if_asked(client: &Client, broker: u32, wanted: DrainGoal) -> Result<(), Failure> {

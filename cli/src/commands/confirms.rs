@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_client::{Confirmation, Outcome, PublishError, Receipt};
+use bellwether_client::{Confirmation, ErrorCode, Outcome, PublishError, Receipt};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::outcome::Failure;
@@ -42,6 +42,37 @@ pub struct Outcomes {
 pub struct Confirms {
     receipts: mpsc::Sender<(Receipt, Instant)>,
     collecting: JoinHandle<Outcomes>,
+    target: watch::Receiver<Target>,
+}
+
+/// What the outcomes so far say about the producer's target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    Untried,
+    Reachable,
+    /// A message was confirmed, but matched no queue.
+    Unrouted,
+    /// The target is missing or forbidden, or a mandatory message had no route.
+    Refusing,
+}
+
+impl Target {
+    fn after(outcome: &Result<Confirmation, PublishError>) -> Target {
+        match outcome {
+            Ok(confirmation) if is_unrouted(confirmation) => Target::Unrouted,
+            Err(
+                PublishError::NoSuchQueue { .. }
+                | PublishError::NoSuchExchange { .. }
+                | PublishError::Unroutable { .. }
+                | PublishError::Refused { code: ErrorCode::AccessRefused, .. },
+            ) => Target::Refusing,
+            Ok(_) | Err(_) => Target::Reachable,
+        }
+    }
+}
+
+fn is_unrouted(confirmation: &Confirmation) -> bool {
+    confirmation.queues == Some(0) && !confirmation.is_duplicate
 }
 
 impl Confirms {
@@ -49,18 +80,36 @@ impl Confirms {
     /// the message was confirmed.
     pub fn collect(mut on_outcome: impl FnMut(u64, bool) + Send + 'static) -> Confirms {
         let (receipts, mut coming) = mpsc::channel::<(Receipt, Instant)>(RECEIPTS_MAX);
+        let (report_target, target) = watch::channel(Target::Untried);
         let collecting = tokio::spawn(async move {
             let mut outcomes = Outcomes::none();
             let mut number = 0;
             while let Some((receipt, sent)) = coming.recv().await {
-                let outcome = receipt.confirmation().await.map(|it| outcomes.record_routing(it));
+                let outcome = receipt.confirmation().await;
+                let target = Target::after(&outcome);
+                // A later success must not hide a failure.
+                if number == 0 || target != Target::Reachable {
+                    report_target.send_replace(target);
+                }
+                let outcome = outcome.map(|it| outcomes.record_routing(it));
                 on_outcome(number, outcome.is_ok());
                 outcomes.count(outcome, sent);
                 number += 1;
             }
             outcomes
         });
-        Confirms { receipts, collecting }
+        Confirms { receipts, collecting, target }
+    }
+
+    /// The state of the target. Waits up to `wait` for the first outcome.
+    pub async fn target(&mut self, wait: Duration) -> Target {
+        if !wait.is_zero() && *self.target.borrow() == Target::Untried {
+            tokio::select! {
+                _ = self.target.changed() => (),
+                () = tokio::time::sleep(wait) => (),
+            }
+        }
+        *self.target.borrow()
     }
 
     /// Tracks the receipt of a message that was sent at `sent`.
@@ -94,10 +143,10 @@ impl Outcomes {
         }
     }
 
-    fn record_routing(&mut self, Confirmation { queues, is_duplicate, .. }: Confirmation) {
-        self.duplicates += u64::from(is_duplicate);
-        self.queues = queues;
-        self.unrouted += u64::from(queues == Some(0));
+    fn record_routing(&mut self, confirmation: Confirmation) {
+        self.duplicates += u64::from(confirmation.is_duplicate);
+        self.queues = confirmation.queues;
+        self.unrouted += u64::from(is_unrouted(&confirmation));
     }
 
     fn count(&mut self, outcome: Result<(), PublishError>, sent: Instant) {

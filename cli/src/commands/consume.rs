@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::exec::Worker;
-use super::output::Output;
+use super::sink::{Line, Sink, SinkArgs};
 use super::{ClientArgs, outage, waiting};
 use crate::outcome::Failure;
 use crate::progress;
@@ -39,10 +39,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 #[command(
     after_help = "Without --count or --follow, the command exits when the queue has no ready messages.\n\
          With --reply-queue or --exchange, it keeps waiting instead.\n\
-         Each message is acknowledged after its body is written; unwritten messages are requeued.\n\
-         Without --follow, the command fails if the queue cannot deliver for as long as --timeout.\n\n\
-         Warning: a message written to a pipe is acknowledged even if the reader dies before\n\
-         processing it. Use --exec to acknowledge only what was processed."
+         Each message is acknowledged once a pipe's reader has taken it, or a file has it on disk. \
+         The other messages stay in the queue.\n\
+         Without --follow, the command fails if the queue cannot deliver, or a pipe's reader takes \
+         nothing, for as long as --timeout.\n\n\
+         Warning: a message that the reader has taken is acknowledged even if the reader dies \
+         before processing it. Use --exec to acknowledge only what was processed."
 )]
 pub struct ConsumeArgs {
     /// Queue to consume from
@@ -68,13 +70,18 @@ pub struct ConsumeArgs {
     /// pause. Without --follow, five failures in a row end the command
     #[arg(long, value_name = "CMD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     exec: Option<String>,
+    /// Kill an --exec command that has run for this long, and requeue its message; 0s for no limit
+    /// [default: the queue's consumer timeout, if it has one]
+    #[arg(long, value_name = "TIME", requires = "exec")]
+    exec_timeout: Option<DurationArg>,
     /// Exit after N messages, waiting for them if necessary
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Keep waiting for new messages
     #[arg(long, conflicts_with = "count")]
     follow: bool,
-    /// Maximum number of unacknowledged messages [default: 500, or 1 with --exec]
+    /// Maximum number of unacknowledged messages [default: 500, or 1 with --exec, or with
+    /// --ack-timeout into a pipe]
     #[arg(long, value_name = "N", conflicts_with = "reply_queue", value_parser = clap::value_parser!(u32).range(1..))]
     prefetch: Option<u32>,
     /// Maximum total size of unacknowledged messages, such as 4MiB
@@ -95,16 +102,23 @@ pub struct ConsumeArgs {
     #[arg(long, value_name = "TIME", conflicts_with = "reply_queue")]
     ack_timeout: Option<DurationArg>,
     #[command(flatten)]
+    sink: SinkArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
 /// Consumes until the queue is empty, `--count` is reached, or a signal arrives.
 pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
-    // With `--follow`, a signal is the normal way to exit. Unwritten messages are requeued.
+    // With `--follow`, a signal is the normal way to exit. Unwritten messages are released.
     let interrupted = || if args.follow { Ok(()) } else { Err(Failure::Interrupted) };
     let client = args.client.client().await?;
-    let consumer = start_consumer(&client, &args);
+    let sink = match args.queue.is_some() && args.exec.is_none() {
+        true => Sink::open(&args.sink, (!args.follow).then_some(args.client.timeout.0))?,
+        // A temporary queue takes its messages with it, and `--exec` writes nothing.
+        false => Sink::Unchecked,
+    };
+    let consumer = start_consumer(&client, &args, prefetch(&args, &sink));
     let mut consumer = tokio::select! {
         started = consumer => started?,
         () = signals.next() => return interrupted(),
@@ -116,12 +130,15 @@ pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
         None => progress::bar(&progress::multi_bar(), "received", args.count),
     };
     let settles = SettleTracker::start();
-    let mut writer = Writer { args: &args, queue, received: 0, bar };
+    let mut writer = Writer { args: &args, queue, received: 0, bar, sink, unwritten: Vec::new() };
     let consumed = tokio::select! {
         consumed = writer.consume(&client, &mut consumer, &settles) => consumed,
         () = signals.next() => interrupted(),
     };
     writer.bar.finish_and_clear();
+    if !writer.unwritten.is_empty() {
+        consumer.stop_and_release(writer.unwritten);
+    }
     consumer.close().await;
     match (consumed, settles.finish().await) {
         // An unknown ack outcome takes precedence over the reason that consuming stopped.
@@ -130,21 +147,31 @@ pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
     }
 }
 
-async fn start_consumer(client: &Client, args: &ConsumeArgs) -> Result<Consumer, Failure> {
+fn prefetch(args: &ConsumeArgs, sink: &Sink) -> u32 {
+    // The ack timeout of a prefetched message would run while the reader works on earlier ones.
+    let is_one_by_one =
+        args.exec.is_some() || args.ack_timeout.is_some() && sink.waits_for_reader();
+    args.prefetch.unwrap_or(if is_one_by_one { 1 } else { PREFETCH_DEFAULT })
+}
+
+async fn start_consumer(
+    client: &Client,
+    args: &ConsumeArgs,
+    prefetch: u32,
+) -> Result<Consumer, Failure> {
     match (&args.queue, &args.exchange) {
         (Some(queue), _) => {
-            let consumer = configure(client.consumer(queue.as_str()), args);
+            let consumer = configure(client.consumer(queue.as_str()), args, prefetch);
             outage::attach(client, queue, consumer.start()).await
         }
-        (None, Some(exchange)) => subscribe(client, exchange, args).await,
+        (None, Some(exchange)) => subscribe(client, exchange, args, prefetch).await,
         (None, None) => reply_consumer(client).await,
     }
 }
 
-fn configure(consumer: ConsumerBuilder, args: &ConsumeArgs) -> ConsumerBuilder {
+fn configure(consumer: ConsumerBuilder, args: &ConsumeArgs, prefetch: u32) -> ConsumerBuilder {
     // Cap the prefetch at `--count`, so that extra messages are not withheld from other consumers
     // and then requeued.
-    let prefetch = args.prefetch.unwrap_or(if args.exec.is_some() { 1 } else { PREFETCH_DEFAULT });
     let wanted =
         args.count.map_or(prefetch, |count| prefetch.min(u32::try_from(count).unwrap_or(u32::MAX)));
     let consumer = consumer.prefetch(wanted).priority(args.priority);
@@ -163,13 +190,14 @@ async fn subscribe(
     client: &Client,
     exchange: &ExchangeName,
     args: &ConsumeArgs,
+    prefetch: u32,
 ) -> Result<Consumer, Failure> {
     let queue = client.ephemeral_queue().await?;
     let keys = args.keys.iter().map(RoutingKey::as_str);
     for key in keys.chain(args.keys.is_empty().then_some("")) {
         queue.bind(exchange.as_str(), key).await?;
     }
-    let consumer = configure(queue.consumer(), args).start().await?;
+    let consumer = configure(queue.consumer(), args, prefetch).start().await?;
     eprintln!("queue {}", queue.name());
     Ok(consumer)
 }
@@ -186,6 +214,9 @@ struct Writer<'a> {
     queue: QueueName,
     received: u64,
     bar: ProgressBar,
+    sink: Sink,
+    /// The deliveries that the sink has yet to take. They are released at the end.
+    unwritten: Vec<Delivery>,
 }
 
 impl Writer<'_> {
@@ -196,23 +227,28 @@ impl Writer<'_> {
         settles: &SettleTracker,
     ) -> Result<(), Failure> {
         let args = self.args;
-        let mut worker = args.exec.as_deref().map(|command| Worker::new(command, args.follow));
+        let limit = consumer.handler_limit(args.exec_timeout.map(|time| time.0));
+        let mut worker = args.exec.as_deref().map(|exec| Worker::new(exec, args.follow, limit));
         while self.left() > 0 {
-            let Some(batch) = self.batch(client, consumer).await? else { return Ok(()) };
-            match &mut worker {
-                None => {
-                    if let Err(failure) = self.write(&batch) {
-                        consumer.stop_and_release(batch);
-                        return Err(failure);
-                    }
+            let batch = if let Some(worker) = &mut worker {
+                let Some(batch) = self.batch(client, consumer).await? else { return Ok(()) };
+                // After an error, closing the consumer requeues the message.
+                if !worker.process(&self.input(&batch[0])).await? {
+                    settles.track(consumer.requeue_all(batch)).await;
+                    continue;
                 }
-                Some(worker) => {
-                    // After an error, closing the consumer requeues the message.
-                    if !worker.process(&self.input(&batch[0])).await? {
-                        settles.track(consumer.requeue_all(batch)).await;
-                        continue;
-                    }
+                batch
+            } else {
+                // Lets a signal in between two turns of the sink.
+                tokio::task::yield_now().await;
+                if self.unwritten.is_empty() {
+                    let Some(batch) = self.batch(client, consumer).await? else { return Ok(()) };
+                    self.unwritten = batch;
                 }
+                self.write()?
+            };
+            if batch.is_empty() {
+                continue;
             }
             self.received += batch.len() as u64;
             self.bar.inc(batch.len() as u64);
@@ -322,25 +358,24 @@ impl Writer<'_> {
         }
     }
 
-    fn write(&self, batch: &[Delivery]) -> Result<(), Failure> {
-        self.bar.suspend(|| write_bodies(&self.queue, batch, self.args.client.json))
+    fn write(&mut self) -> Result<Vec<Delivery>, Failure> {
+        let Writer { args, queue, bar, sink, unwritten, .. } = self;
+        bar.suspend(|| write_front(sink, queue, unwritten, args.client.json))
     }
 }
 
-/// Writes and flushes the bodies, so that the caller acks only what the reader can receive.
-pub(super) fn write_bodies(
+/// Writes from the front of `unwritten`, and removes and returns what is safe to ack.
+pub(super) fn write_front(
+    sink: &mut Sink,
     queue: &QueueName,
-    batch: &[Delivery],
+    unwritten: &mut Vec<Delivery>,
     json: bool,
-) -> Result<(), Failure> {
-    let mut out = Output::lock();
-    for delivery in batch {
-        match json {
-            true => out.json(&as_json(queue, delivery))?,
-            false => out.body(delivery.body())?,
-        }
-    }
-    out.finish()
+) -> Result<Vec<Delivery>, Failure> {
+    let taken = sink.write(unwritten, |delivery| match json {
+        true => Line::Json(as_json(queue, delivery)),
+        false => Line::Body(delivery.body()),
+    })?;
+    Ok(unwritten.drain(..taken).collect())
 }
 
 fn as_json(queue: &QueueName, delivery: &Delivery) -> Value {

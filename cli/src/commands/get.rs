@@ -7,7 +7,8 @@ use bellwether_client::{Client, QueueName};
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
 
-use super::consume::write_bodies;
+use super::consume::write_front;
+use super::sink::{Sink, SinkArgs};
 use super::table::{counted, print_notice};
 use super::{ClientArgs, outage};
 use crate::outcome::Failure;
@@ -20,9 +21,10 @@ const BATCH_MAX: u32 = 500;
 /// Flags of `get`.
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Only the requested messages are fetched. Each is acknowledged after its body is \
-         written. With --requeue it goes back to its position instead, which counts toward the \
-         delivery limit.\n\
+    after_help = "Only the requested messages are fetched. Each is acknowledged once a pipe's \
+         reader has taken it, or a file has it on disk. The command fails if the reader takes \
+         nothing for as long as --timeout. With --requeue each message goes back to its position \
+         instead, which does not count toward the delivery limit.\n\
          To view messages without consuming them, use `bellwether queue browse`."
 )]
 pub struct GetArgs {
@@ -37,13 +39,15 @@ pub struct GetArgs {
     /// Acknowledge the messages, which removes them permanently (the default)
     #[arg(long, conflicts_with = "requeue")]
     ack: bool,
-    /// Requeue the messages after all of them are written
+    /// Put the messages back after all of them are written, without counting a delivery
     #[arg(long)]
     requeue: bool,
     /// Reject the messages: they go to the queue's dead-letter exchange, or are dropped if it has
     /// none
     #[arg(long, conflicts_with_all = ["ack", "requeue"])]
     reject: bool,
+    #[command(flatten)]
+    sink: SinkArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -55,7 +59,11 @@ pub async fn run(args: GetArgs) -> Result<(), Failure> {
     let puller = client.consumer(args.queue.as_str()).puller();
     let mut puller = signals.interruptible(outage::attach(&client, &args.queue, puller)).await?;
     let until = Instant::now() + args.wait.0;
-    let (mut taken, mut to_requeue) = (0, Vec::new());
+    let mut sink = match args.requeue {
+        true => Sink::Unchecked,
+        false => Sink::open(&args.sink, Some(args.client.timeout.0))?,
+    };
+    let (mut taken, mut unwritten, mut looked_at) = (0, Vec::new(), Vec::new());
     let got = signals
         .interruptible(async {
             while taken < args.count {
@@ -65,32 +73,30 @@ pub async fn run(args: GetArgs) -> Result<(), Failure> {
                     _ => Duration::ZERO,
                 };
                 let batch = puller.get((args.count - taken).min(BATCH_MAX), wait);
-                let batch = outage::explained(&client, &args.queue, batch).await?;
-                if batch.is_empty() {
+                unwritten = outage::explained(&client, &args.queue, batch).await?;
+                if unwritten.is_empty() {
                     break;
                 }
-                taken += u32::try_from(batch.len()).unwrap_or(u32::MAX);
-                if let Err(failure) = write_bodies(&args.queue, &batch, args.client.json) {
-                    puller.stop_and_release(batch);
-                    return Err(failure);
-                }
-                match args.requeue {
-                    // Requeue at the end, or the next pull would return the same messages.
-                    true => to_requeue.extend(batch),
-                    false if args.reject => puller.reject_all(batch).await?,
-                    false => puller.ack_all(batch).await?,
+                taken += u32::try_from(unwritten.len()).unwrap_or(u32::MAX);
+                while !unwritten.is_empty() {
+                    let written =
+                        write_front(&mut sink, &args.queue, &mut unwritten, args.client.json)?;
+                    match args.requeue {
+                        // Lets a signal in while the reader takes nothing.
+                        _ if written.is_empty() => tokio::task::yield_now().await,
+                        // Release at the end, or the next pull would return the same messages.
+                        true => looked_at.extend(written),
+                        false if args.reject => puller.reject_all(written).await?,
+                        false => puller.ack_all(written).await?,
+                    }
                 }
             }
             Ok(())
         })
         .await;
-    let returned = match to_requeue.is_empty() {
-        true => Ok(()),
-        false => puller.requeue_all(to_requeue).await,
-    };
+    puller.stop_and_release(looked_at.into_iter().chain(unwritten));
     puller.close().await;
     got?;
-    returned?;
     if taken == 0 {
         print_notice(&signals.interruptible(explain_empty_result(&client, &args.queue)).await?);
     }

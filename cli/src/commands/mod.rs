@@ -37,11 +37,13 @@ pub mod operator_policy;
 mod orphaned_logs;
 mod outage;
 mod output;
+mod paced_pipe;
 pub mod patterns;
 mod placement;
 pub mod policy;
 mod policy_change;
 pub mod publish;
+mod publish_target;
 pub mod queue;
 mod queue_actions;
 mod quotas;
@@ -57,6 +59,7 @@ mod search;
 pub mod session;
 pub mod set_aside;
 pub mod setup;
+mod sink;
 pub mod stats;
 pub mod stream;
 pub mod table;
@@ -165,7 +168,12 @@ impl ClientArgs {
             return Ok(builder.login(user, password));
         }
         Ok(match self.login.credentials()? {
-            Some((user, password)) => builder.login(user, password),
+            Some((user, password)) => match &self.login.password_file {
+                Some(file) if file.as_os_str() != "-" => {
+                    builder.login(user, password).reread_password(file)
+                }
+                Some(_) | None => builder.login(user, password),
+            },
             None if self.login.external => builder.login_by_certificate(),
             None => builder,
         })
@@ -206,10 +214,12 @@ impl ClientArgs {
         if let ConnectError::Refused { code: ErrorCode::LoginRequired, .. } = &error
             && user.is_none()
             && !external
-            && let Some((why, _mechanisms)) = error.to_string().split_once("; log in with ")
+            && let Some((why, rest)) = error.to_string().split_once("; log in with ")
         {
+            let ways_out = rest.find(". ").map_or("", |at| &rest[at..]);
             return Failure::NotDone(format!(
-                "{why}; log in with --user NAME (BELLWETHER_USER), --token-file FILE or --external"
+                "{why}; log in with --user NAME (BELLWETHER_USER), --token-file FILE or \
+                 --external{ways_out}"
             ));
         }
         let is_refused =

@@ -20,15 +20,21 @@ use tokio::io::{BufReader, Stdin};
 use super::ClientArgs;
 use super::binding_args::headers_of_json;
 use super::bodies::{self, Lines};
-use super::confirms::{Confirms, Outcomes, percentiles_json, percentiles_text, rate, rounded};
+use super::confirms::{
+    Confirms, Outcomes, Target, percentiles_json, percentiles_text, rate, rounded,
+};
+use super::publish_target;
 use super::search::export_file::ExportReader;
 use super::stream::partitioned;
-use super::table::{counted, grouped, print_json, print_line, print_warning};
+use super::table::{counted, grouped, print_json, print_line, print_notice, print_warning};
 use super::waiting::{self, PublishCounters};
 use crate::outcome::Failure;
 use crate::progress;
 use crate::signals::Signals;
 use crate::values::{ByteSize, DurationArg, body_size, timestamp};
+
+/// How long to wait for the outcome of the first line of standard input before reading on.
+const FIRST_OUTCOME_WAIT: Duration = Duration::from_secs(2);
 
 /// Flags of `publish`.
 #[derive(Args, Debug)]
@@ -36,7 +42,9 @@ use crate::values::{ByteSize, DurationArg, body_size, timestamp};
     group = clap::ArgGroup::new("where to").args(["queue", "exchange", "stream"]).required(true),
     after_help = "Without MESSAGE, --file, --from-export or --count, each line of standard input \
          is one message.\n\
-         Without --mandatory, a message that matches no binding is dropped but still confirmed.\n\
+         A message that matches no binding is dropped, and the command fails unless you pass \
+         --allow-unroutable. It stops reading standard input once its target turns out to be \
+         missing, forbidden or without a route.\n\
          With --producer, sequence numbers must increase: a message whose number is not above the \
          last one used is treated as a retry, and is confirmed without being stored again.\n\
          --timeout applies to each message from when it enters the window, so a large run can \
@@ -53,7 +61,7 @@ pub struct PublishArgs {
     /// --exchange, each is routed by its saved key unless --key is given
     #[arg(long, value_name = "PATH", conflicts_with_all = [
         "messages", "files", "count", "raw", "headers", "headers_json", "trace", "ttl", "delay",
-        "at", "message_id", "deduplication_key", "priority",
+        "at", "message_id", "content_type", "deduplication_key", "priority",
     ])]
     from_export: Option<PathBuf>,
     /// Keep the CR of a CRLF line ending, and byte-order marks, in lines from standard input
@@ -62,15 +70,18 @@ pub struct PublishArgs {
     /// Publish to this queue through the default exchange
     #[arg(long, value_name = "NAME", conflicts_with = "key")]
     queue: Option<QueueName>,
-    /// Publish to this exchange. Without --mandatory, unroutable messages are dropped and confirmed
+    /// Publish to this exchange
     #[arg(long, value_name = "NAME")]
     exchange: Option<ExchangeName>,
     /// Publish to the partition of this partitioned stream that --key hashes to
     #[arg(long, value_name = "NAME", requires = "key")]
     stream: Option<ExchangeName>,
-    /// Fail on unroutable messages instead of dropping them
+    /// Have the broker refuse unroutable messages, instead of confirming and dropping them
     #[arg(long, conflicts_with = "queue")]
     mandatory: bool,
+    /// Succeed even if messages match no binding and are dropped
+    #[arg(long, conflicts_with_all = ["queue", "stream", "mandatory"])]
+    allow_unroutable: bool,
     /// Routing key
     #[arg(long, visible_alias = "routing-key", value_name = "KEY", default_value = "")]
     key: RoutingKey,
@@ -93,6 +104,9 @@ pub struct PublishArgs {
     /// Headers as JSON, for non-string values: {"pages": 3, "signed": true}
     #[arg(long = "headers-json", value_name = "JSON")]
     headers_json: Option<String>,
+    /// Content type of each message, such as application/json
+    #[arg(long, value_name = "TYPE")]
+    content_type: Option<String>,
     /// Add a traceparent header and print the trace id; brokers with --otlp-endpoint then trace the
     /// messages
     #[arg(long)]
@@ -152,6 +166,9 @@ pub async fn run(args: PublishArgs) -> Result<(), Failure> {
         let advice = "pass --stream and --key, or name one of its partitions";
         signals.interruptible(partitioned::refuse(&client, queue.as_str(), advice)).await?;
     }
+    if matches!(source, Source::Lines(_)) || args.files.iter().any(|path| bodies::is_stdin(path)) {
+        signals.interruptible(check_target(&client, &args)).await?;
+    }
     let producer = signals.interruptible(producer(&client, &args, &mut source)).await?;
     let template = template(&args)?;
     let bar = progress::bar(&progress::multi_bar(), "confirmed", source.length());
@@ -159,7 +176,7 @@ pub async fn run(args: PublishArgs) -> Result<(), Failure> {
     let seen = Arc::new(PublishCounters::default());
     let publishing = Publisher { producer: &producer, template, seen: &seen, bar: &bar };
     let outcomes = tokio::select! {
-        outcomes = publishing.all(&mut source, args.rate, &mut signals) => outcomes,
+        outcomes = publishing.all(&mut source, &args, &mut signals) => outcomes,
         never = waiting::report_stalls(&producer, &seen, &bar) => match never {},
     };
     bar.finish_and_clear();
@@ -170,8 +187,18 @@ pub async fn run(args: PublishArgs) -> Result<(), Failure> {
     if args.client.json || outcomes.confirmed > 0 || !failed {
         report(&outcomes, started.elapsed(), args.client.json)?;
     }
-    let duplicates = outcomes.duplicates;
+    let Outcomes { duplicates, unrouted, .. } = outcomes;
     outcomes.into_result()?;
+    if unrouted > 0 {
+        let dropped = counted(unrouted, "message was", "messages were");
+        let text = format!("{dropped} dropped because no binding matched");
+        if !args.allow_unroutable {
+            return Err(Failure::NotDone(format!(
+                "{text}; check the routing key and the bindings, or pass --allow-unroutable"
+            )));
+        }
+        print_warning(&text);
+    }
     ended?;
     if duplicates > 0 && args.from_export.is_some() {
         return Err(Failure::NotDone(format!(
@@ -181,6 +208,15 @@ pub async fn run(args: PublishArgs) -> Result<(), Failure> {
         )));
     }
     Ok(())
+}
+
+async fn check_target(client: &Client, args: &PublishArgs) -> Result<(), Failure> {
+    match (&args.queue, &args.exchange) {
+        (Some(queue), _) => publish_target::check_queue(client, queue).await,
+        (None, Some(exchange)) => publish_target::check_exchange(client, exchange).await,
+        // A partitioned stream is looked up with its producer.
+        (None, None) => Ok(()),
+    }
 }
 
 async fn producer(
@@ -238,10 +274,11 @@ fn template(args: &PublishArgs) -> Result<Message, Failure> {
         add("traceparent".to_owned(), format!("00-{trace:032x}-{span:016x}-01"));
     }
     let mut message = Message::default();
-    if let Some(id) = &args.message_id {
+    if args.message_id.is_some() || args.content_type.is_some() {
         // Before the headers, because properties replace `reply-to` and `correlation-id`.
         let mut properties = MessageProperties::default();
-        properties.message_id = Some(id.clone());
+        properties.message_id.clone_from(&args.message_id);
+        properties.content_type.clone_from(&args.content_type);
         message = message.with_properties(&properties).map_err(Failure::usage)?;
     }
     if !headers.0.is_empty() {
@@ -279,20 +316,33 @@ impl Publisher<'_> {
     async fn all(
         &self,
         source: &mut Source,
-        rate: Option<u64>,
+        args: &PublishArgs,
         signals: &mut Signals,
     ) -> Result<(Outcomes, Result<(), Failure>), Failure> {
         let (bar, seen) = (self.bar.clone(), Arc::clone(self.seen));
-        let confirms = Confirms::collect(move |_, _| {
+        let mut confirms = Confirms::collect(move |_, _| {
             seen.resolved();
             bar.inc(1);
         });
-        let mut pace = rate.map(RateLimiter::of);
+        let mut pace = args.rate.map(RateLimiter::of);
+        let mut wait = FIRST_OUTCOME_WAIT;
         let ended = loop {
             match signals.interruptible(self.next(source, &mut pace)).await {
                 Ok(Some((receipt, sent))) => confirms.track(receipt, sent).await?,
                 Ok(None) => break Ok(()),
                 Err(failure) => break Err(failure),
+            }
+            // All lines have one address, so reading on would only destroy more of them.
+            if matches!(source, Source::Lines(_)) {
+                match confirms.target(std::mem::take(&mut wait)).await {
+                    Target::Untried | Target::Reachable => (),
+                    Target::Unrouted if args.allow_unroutable => (),
+                    Target::Unrouted | Target::Refusing => {
+                        let note = "note: any further input was not published";
+                        self.bar.suspend(|| print_notice(note));
+                        break Ok(());
+                    }
+                }
             }
         };
         let outcomes = tokio::select! {
@@ -458,13 +508,7 @@ fn report(outcomes: &Outcomes, took: Duration, json: bool) -> Result<(), Failure
         );
         print_line(&format!("of these, {dropped}"))?;
     }
-    if outcomes.unrouted > 0 {
-        let dropped = counted(outcomes.unrouted, "message was", "messages were");
-        eprintln!(
-            "warning: {dropped} dropped because no binding matched; pass --mandatory to fail on \
-             unroutable messages"
-        );
-    } else if let Some(queues @ 2..) = outcomes.queues {
+    if let Some(queues @ 2..) = outcomes.queues {
         print_line(&format!("routed to {queues} queues"))?;
     }
     Ok(())

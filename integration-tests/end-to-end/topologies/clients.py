@@ -94,6 +94,7 @@ def publish_scheduled(run: Run, name: str, random: Random) -> None:
             continue
         flags = [f"--vhost={run.vhost}", f"--exchange={message.exchange}", f"--key={message.key}"]
         flags += [f"--header={header}={value}" for header, value in headers.items()]
+        flags.append("--allow-unroutable")
         record = run.record(message)
         run.cluster.cli("publish", *flags, f"--delay={message.scheduled_ms}ms", message.id)
         record.outcome = "confirmed"

@@ -7,13 +7,12 @@ use axum::http::StatusCode;
 use bellwether_client::admin::BrokerAddress;
 use bellwether_client::stats::{BrokerStats, QueueQuery, QueueState, QueueStats};
 use bellwether_client::{Client, QueryError};
-use bellwether_protocol::topic_log::is_topic_log;
 use serde_json::{Value, json};
 
 use super::input::Segments;
 use super::nodes::{self, brokers, node_name};
 use super::{Route, merge, scope};
-use crate::operations::conditions::Conditions;
+use crate::operations::stop_impact;
 use crate::{ApiError, Caller};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -162,13 +161,6 @@ async fn quorum_critical(caller: Caller) -> Check {
     }
     let own = caller.node().broker;
     let client = caller.any_client().await?;
-    let conditions = Conditions::query(&client, None, 0).await?;
-    let is_critical = |queue: &&QueueStats| {
-        let in_sync = &queue.summary.in_sync;
-        let is_needed = in_sync.len() <= queue.summary.min_isr.into()
-            || conditions.is_needed_for_min_racks(own, in_sync);
-        !queue.exclusive && in_sync.contains(&own) && is_needed
-    };
     let describe = |QueueStats { virtual_host, summary, .. }: &QueueStats| {
         json!({
             "name": summary.name.as_str(),
@@ -177,13 +169,8 @@ async fn quorum_critical(caller: Caller) -> Check {
             "type": "quorum",
         })
     };
-    let mut query = QueueQuery::default();
-    let mut all = client.queue_stats(&query).await?.items;
-    // Only this query lists topic logs.
-    query.unhealthy = true;
-    let unhealthy = client.queue_stats(&query).await?.items.into_iter();
-    all.extend(unhealthy.filter(|queue| is_topic_log(queue.summary.name.as_str())));
-    let named = all.iter().filter(is_critical).take(QUEUES_NAMED_MAX);
+    let needing = stop_impact::queues_needing(&client, own).await?;
+    let named = needing.iter().take(QUEUES_NAMED_MAX);
     let queues: Vec<Value> = named.map(describe).collect();
     let reason = "There are queues that would stop confirming if this broker is shut down";
     verdict((!queues.is_empty()).then_some(reason), json!({ "queues": queues }))

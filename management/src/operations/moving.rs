@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bellwether_client::admin::{MoveError, MoveFailure, Mover};
+use bellwether_client::admin::{BrowsedMessage, MoveError, MoveFailure, Mover};
 use bellwether_client::{
-    Client, Described, HeaderValue, Headers, Outcome, Overflow, PurgeError, QueryError, QueueName,
+    Client, Described, HeaderValue, Headers, Outcome, PurgeError, QueryError, QueueName,
 };
 use tokio::time::Instant;
 
+use super::free_capacity::{Counting, FreeCapacity, Size, is_capped, refuses_overflow};
 use super::kept;
 
 /// Why a message can be dead-lettered.
@@ -20,6 +21,9 @@ pub const BATCH_MAX: usize = 1000;
 pub const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often arrival is polled.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long other transfers of the source may hide that a batch has arrived.
+const OTHER_TRANSFERS_WAIT: Duration = Duration::from_millis(500);
 
 /// One dead-lettering event, as recorded in a message's headers.
 #[derive(Debug, PartialEq, Eq)]
@@ -73,6 +77,37 @@ pub trait Supervisor {
 
     /// The error for a destination that accepts no more messages.
     fn full(destination: &Described) -> Self::Error;
+
+    /// The error for a move that ends early for another reason.
+    fn stopped(why: String) -> Self::Error;
+}
+
+/// What the operator has asked of a [`Transfer`].
+#[derive(Clone, Copy, Debug)]
+pub struct Terms {
+    /// The most messages to move.
+    pub max: Option<u64>,
+    /// Lets a full destination drop its oldest messages.
+    pub displace: bool,
+    /// A full destination then ends the transfer. Otherwise the other destinations are still served.
+    pub has_one_destination: bool,
+}
+
+/// A message to move, and where to.
+#[derive(Debug)]
+pub struct Chosen {
+    offset: u64,
+    size: Size,
+    to: QueueName,
+}
+
+impl Chosen {
+    #[must_use]
+    pub fn new(message: &BrowsedMessage, to: QueueName) -> Chosen {
+        let headers = message.encoded_headers().map_or(0, |headers| headers.len() as u64);
+        let size = Size { body: message.body().len() as u64, headers };
+        Chosen { offset: message.offset(), size, to }
+    }
 }
 
 /// Message counts by outcome.
@@ -100,42 +135,71 @@ pub enum KeptChoice {
 /// Moves chosen messages out of one queue.
 pub struct Transfer<'a, S> {
     client: &'a Client,
+    source: &'a QueueName,
+    terms: Terms,
     pub mover: Mover,
     pub supervisor: S,
     /// How many more messages may be moved.
     left: u64,
     pub tally: Tally,
+    /// How the limits of each capped destination count.
+    counting: BTreeMap<QueueName, Counting>,
+    /// The destinations that were full. They get nothing more, so that no message overtakes another.
+    full: BTreeMap<QueueName, Described>,
 }
 
 impl<'a, S: Supervisor> Transfer<'a, S> {
-    /// A transfer of at most `max` messages.
-    pub fn new(client: &'a Client, mover: Mover, max: Option<u64>, supervisor: S) -> Self {
-        let left = max.unwrap_or(u64::MAX);
-        Transfer { client, mover, supervisor, left, tally: Tally::default() }
+    /// A transfer out of `source`, to which `mover` is attached.
+    pub fn new(
+        client: &'a Client,
+        source: &'a QueueName,
+        mover: Mover,
+        terms: Terms,
+        supervisor: S,
+    ) -> Self {
+        let left = terms.max.unwrap_or(u64::MAX);
+        let (counting, full) = (BTreeMap::new(), BTreeMap::new());
+        Transfer {
+            client,
+            source,
+            terms,
+            mover,
+            supervisor,
+            left,
+            tally: Tally::default(),
+            counting,
+            full,
+        }
     }
 
     pub fn has_reached_max(&self) -> bool {
         self.left == 0
     }
 
-    /// Moves the message at each offset to its destination. Messages that a consumer holds are
+    /// Moves each message to its destination. Messages that a consumer holds are
     /// skipped, so reaching the maximum may take several rounds.
-    pub async fn move_chosen(&mut self, mut chosen: Vec<(u64, QueueName)>) -> Result<(), S::Error> {
+    pub async fn move_chosen(&mut self, mut chosen: Vec<Chosen>) -> Result<(), S::Error> {
         while self.left > 0 && !chosen.is_empty() {
-            let mut by_queue: BTreeMap<QueueName, Vec<u64>> = BTreeMap::new();
-            for (offset, queue) in chosen.drain(..at_most(chosen.len(), self.left)) {
-                by_queue.entry(queue).or_default().push(offset);
+            let mut by_queue: BTreeMap<QueueName, Vec<Chosen>> = BTreeMap::new();
+            for one in chosen.drain(..at_most(chosen.len(), self.left)) {
+                by_queue.entry(one.to.clone()).or_default().push(one);
             }
-            for (queue, offsets) in by_queue {
-                self.move_within_limit(&offsets, &queue).await?;
+            for (queue, messages) in by_queue {
+                self.move_within_limit(&messages, &queue).await?;
             }
         }
         Ok(())
     }
 
+    /// Ends the transfer with the kept messages of its source. Fails if a destination was full.
+    pub async fn finish(&mut self, kept: KeptChoice) -> Result<(), S::Error> {
+        self.redrive_kept(self.source, kept).await?;
+        self.full.values().next().map_or(Ok(()), |destination| Err(S::full(destination)))
+    }
+
     /// Returns the kept messages of `queue` to it, oldest first. It takes only as many as there are
     /// at the start, because a consumer may reject them again at once.
-    pub async fn redrive_kept(
+    async fn redrive_kept(
         &mut self,
         queue: &QueueName,
         choice: KeptChoice,
@@ -153,7 +217,8 @@ impl<'a, S: Supervisor> Transfer<'a, S> {
         let stats = self.supervisor.ask(queue, kept::stats(client, queue)).await?;
         let mut rest = stats.messages();
         // These were dead letters of other queues, whatever the topology says today.
-        let has_found_dead_letters = !self.tally.moved.is_empty() || !self.tally.missing.is_empty();
+        let has_found_dead_letters =
+            !self.tally.moved.is_empty() || !self.tally.missing.is_empty() || !self.full.is_empty();
         if choice == KeptChoice::ReturnUnlessGivenUp
             && (has_found_dead_letters && kept::has_failures(stats)
                 || self.supervisor.ask(queue, kept::are_given_up(client, queue, stats)).await?)
@@ -163,7 +228,7 @@ impl<'a, S: Supervisor> Transfer<'a, S> {
         }
         while rest > 0 && self.left > 0 {
             let described = self.supervisor.ask(queue, client.describe(queue)).await?;
-            let room = free_capacity(&described);
+            let room = room_for_kept(&described);
             if room == 0 {
                 return Err(S::full(&described));
             }
@@ -185,28 +250,76 @@ impl<'a, S: Supervisor> Transfer<'a, S> {
 
     async fn move_within_limit(
         &mut self,
-        mut rest: &[u64],
+        mut rest: &[Chosen],
         to: &QueueName,
     ) -> Result<(), S::Error> {
-        while !rest.is_empty() {
+        while !rest.is_empty() && !self.full.contains_key(to) {
             let Some(destination) = self.describe(to).await? else {
                 *self.tally.missing.entry(to.clone()).or_default() += rest.len() as u64;
                 return Ok(());
             };
-            let room = free_capacity(&destination);
-            if room == 0 {
+            let free = self.free_capacity(&destination).await?;
+            let next = rest.iter().take(self.supervisor.batch_size());
+            let size = match free {
+                Some(free) => free.fitting(next.map(|one| one.size)),
+                None => next.len(),
+            };
+            if size == 0 && self.terms.has_one_destination {
                 return Err(S::full(&destination));
+            } else if size == 0 {
+                self.full.insert(to.clone(), destination);
+                return Ok(());
             }
-            let size = at_most(rest.len(), room).min(self.supervisor.batch_size());
             let (batch, later) = rest.split_at(size);
-            let moved = self.move_batch(batch, to).await?;
+            let offsets: Vec<u64> = batch.iter().map(|one| one.offset).collect();
+            let moved = self.move_batch(&offsets, to).await?;
             self.supervisor.after_batch(moved).await?;
-            if room < u64::MAX {
-                self.wait_for_enqueued(to, destination.counts.enqueued + moved).await?;
+            if free.is_some() {
+                self.wait_for_arrival(&destination, moved).await?;
             }
             rest = later;
         }
         Ok(())
+    }
+
+    /// `None` if the move need not respect a limit. The excess for a `reject-publish` queue always
+    /// stays in the source, because a refused transfer would block the transfers behind it.
+    async fn free_capacity(&mut self, queue: &Described) -> Result<Option<FreeCapacity>, S::Error> {
+        if !is_capped(queue) || self.terms.displace && !refuses_overflow(queue) {
+            return Ok(None);
+        }
+        let name = &queue.queue.name;
+        if !self.counting.contains_key(name) {
+            let detail = self.supervisor.ask(name, self.client.queue_detail(name)).await?;
+            self.counting.insert(name.clone(), Counting::of(&detail.stats));
+        }
+        Ok(FreeCapacity::of(queue, self.counting[name]))
+    }
+
+    /// Waits until a batch of `moved` messages is in the queue that was `before`. Its free capacity
+    /// is only accurate after that.
+    async fn wait_for_arrival(&mut self, before: &Described, moved: u64) -> Result<(), S::Error> {
+        let (to, began) = (&before.queue.name, Instant::now());
+        while began.elapsed() < ARRIVAL_TIMEOUT {
+            if self.supervisor.ask(self.source, in_transit(self.client, self.source)).await? == 0 {
+                return Ok(());
+            }
+            // This count is the weaker sign, because publishers raise it too.
+            if began.elapsed() >= OTHER_TRANSFERS_WAIT {
+                let now = self.supervisor.ask(to, self.client.describe(to)).await?;
+                if now.counts.enqueued >= before.counts.enqueued + moved {
+                    return Ok(());
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        if refuses_overflow(before) {
+            return Ok(());
+        }
+        Err(S::stopped(format!(
+            "the moved messages are still on their way to queue {to}, so its free capacity is \
+             unknown, and any others were left in place; try again once they have arrived"
+        )))
     }
 
     async fn move_batch(&mut self, offsets: &[u64], to: &QueueName) -> Result<u64, S::Error> {
@@ -254,6 +367,14 @@ impl<'a, S: Supervisor> Transfer<'a, S> {
     }
 }
 
+/// The messages and dead letters of `source` that have yet to reach their targets.
+pub async fn in_transit(client: &Client, source: &QueueName) -> Result<u64, QueryError> {
+    match client.describe(source).await?.counts.dead_letters_waiting {
+        0 => Ok(0),
+        waiting => Ok(waiting.saturating_sub(kept::count(client, source).await?)),
+    }
+}
+
 /// Moves `offsets`, and after an unknown outcome moves those that are still there, so that a
 /// failover does not end the move. Returns how many were moved, and how many more may have been.
 async fn move_with_retry(
@@ -274,11 +395,11 @@ async fn move_with_retry(
     }
 }
 
-/// How many more messages the queue accepts. The excess must stay in the source queue, because a
-/// refused transfer would block the transfers behind it.
-fn free_capacity(queue: &Described) -> u64 {
+/// How many kept messages a `reject-publish` queue accepts. The leader checks every limit itself,
+/// but waits for room before it says that there is none.
+fn room_for_kept(queue: &Described) -> u64 {
     let (limits, counts) = (queue.queue.limits, &queue.counts);
-    if limits.overflow != Overflow::RejectPublish {
+    if !refuses_overflow(queue) {
         return u64::MAX;
     }
     if limits.max_bytes.is_some_and(|most| counts.bytes >= most) {

@@ -54,6 +54,8 @@ impl KeptBounds {
 struct Entry {
     cause: KeptCause,
     bytes: u64,
+    /// The size that the queue's byte limit counts.
+    limit_bytes: u64,
     until_ms: u64,
 }
 
@@ -97,7 +99,7 @@ impl Kept {
             }
             self.retry_by_key.insert(key, offset);
         }
-        self.entries.insert(offset, Entry { cause, bytes, until_ms });
+        self.entries.insert(offset, Entry { cause, bytes, limit_bytes: bytes, until_ms });
         self.by_age.insert((until_ms, offset));
         *self.count_of(cause) += 1;
         self.stats.bytes += bytes;
@@ -215,6 +217,27 @@ impl Queue {
     pub fn kept_bytes_in(&self, run: OffsetRange) -> u64 {
         let within = self.kept().into_iter().flat_map(|it| it.entries.range(run.first..run.end));
         within.map(|(_, entry)| entry.bytes).sum()
+    }
+
+    /// Notes the size that the queue's byte limit would count for a kept message.
+    pub fn set_kept_limit_bytes(&mut self, offset: Offset, bytes: u64) {
+        let kept = self.serving.as_mut().map(|serving| &mut serving.transfers.kept);
+        if let Some(entry) = kept.and_then(|kept| kept.entries.get_mut(&offset)) {
+            entry.limit_bytes = bytes;
+        }
+    }
+
+    /// The size that the queue's byte limit would count for the kept message at `offset`.
+    #[must_use]
+    pub fn kept_limit_bytes(&self, offset: Offset) -> u64 {
+        self.kept().and_then(|kept| kept.entries.get(&offset)).map_or(0, |entry| entry.limit_bytes)
+    }
+
+    /// The bytes that count toward the byte limit, including those of uncommitted messages.
+    #[must_use]
+    pub fn waiting_bytes(&self) -> u64 {
+        let length = self.serving.as_ref().map(|serving| &serving.length);
+        length.map_or(0, |length| length.ready_bytes(&self.state) + length.uncommitted_bytes())
     }
 
     /// The runs of a transfer that drops the kept retries which later ones have replaced.

@@ -9,7 +9,8 @@ use bellwether_client::admin::BrowsedMessage;
 use bellwether_client::{Client, Headers, QueueName};
 use bellwether_management::operations::kept;
 use bellwether_management::operations::moving::{
-    ARRIVAL_TIMEOUT, Death, KeptChoice, POLL_INTERVAL, REASONS, Tally, Transfer,
+    ARRIVAL_TIMEOUT, Chosen, Death, KeptChoice, POLL_INTERVAL, REASONS, Tally, Terms, Transfer,
+    in_transit,
 };
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
@@ -35,8 +36,17 @@ struct MoveOptions {
     /// Maximum number of messages to move per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
+    /// Go on when a destination is at its length limit, so that it drops its oldest messages
+    #[arg(long)]
+    displace: bool,
     #[command(flatten)]
     filter: FilterArgs,
+}
+
+impl MoveOptions {
+    fn terms(&self, has_one_destination: bool) -> Terms {
+        Terms { max: self.max, displace: self.displace, has_one_destination }
+    }
 }
 
 /// Flags of `queue move`.
@@ -60,8 +70,8 @@ impl MoveArgs {
         let moves_messages = self.to.is_some() || self.pace != MoveOptions::default();
         if moves_messages && self.placement.concerns_brokers() {
             return Err(Failure::usage(
-                "a destination queue, --max, --rate and filters move messages, and cannot be used \
-                 with --leader, --brokers, --replicas, --pin, --unpin or --no-wait, which move \
+                "a destination queue, --max, --rate, --displace and filters move messages, and \
+                 cannot be used with --leader, --brokers, --replicas, --pin, --unpin or --no-wait, which move \
                  the queue between brokers",
             ));
         }
@@ -99,6 +109,8 @@ pub struct RedriveArgs {
 
 const MOVE_AFTER_HELP: &str = "Moves the messages that are ready when the command starts, oldest first. Unacknowledged \
      messages stay.\n\
+     A destination with a length limit gets only the messages that fit. The rest stay, and the \
+     command fails.\n\
      Each message arrives exactly once, even if brokers or this command are killed. If \
      interrupted, the command leaves the rest in place; run it again to continue.";
 
@@ -128,7 +140,8 @@ pub async fn run_move(client: &Client, args: &MoveArgs, json: bool) -> Result<()
         let action = format!("moved to {destination}, unless still scheduled");
         return Box::pin(remove::preview(client, &args.from, filter, *max, &action, json)).await;
     }
-    move_messages(client, &args.from, &args.pace, KeptChoice::Leave, json, to).await
+    let terms = args.pace.terms(true);
+    move_messages(client, &args.from, &args.pace, terms, KeptChoice::Leave, json, to).await
 }
 
 /// Runs `queue redrive`.
@@ -151,13 +164,15 @@ pub async fn run_redrive(client: &Client, args: &RedriveArgs, json: bool) -> Res
         Some(queue) if *queue == args.source => KeptChoice::Return,
         Some(_) => KeptChoice::Leave,
     };
-    move_messages(client, &args.source, &args.pace, kept, json, to).await
+    let terms = args.pace.terms(args.died_in.as_ref().is_some_and(|queue| *queue != args.source));
+    move_messages(client, &args.source, &args.pace, terms, kept, json, to).await
 }
 
 async fn move_messages(
     client: &Client,
     from: &QueueName,
     pace: &MoveOptions,
+    terms: Terms,
     kept: KeptChoice,
     json: bool,
     to: impl Fn(&Headers) -> Option<QueueName>,
@@ -165,10 +180,10 @@ async fn move_messages(
     let mut signals = Signals::catch()?;
     let mover = outage::attach(client, from, client.consumer(from.as_str()).mover());
     let mover = signals.interruptible(mover).await?;
-    let mut transfer = Transfer::new(client, mover, pace.max, Terminal::new(signals, pace.rate));
+    let mut transfer = Transfer::new(client, from, mover, terms, Terminal::new(signals, pace.rate));
     let mut done = scan(client, &mut transfer, from, &pace.filter, to).await;
     if done.is_ok() {
-        done = transfer.redrive_kept(from, kept).await;
+        done = transfer.finish(kept).await;
     }
     let Transfer { mover, supervisor, tally, .. } = transfer;
     let Terminal { mut signals, bar, .. } = supervisor;
@@ -208,7 +223,7 @@ async fn scan(
     to: impl Fn(&Headers) -> Option<QueueName>,
 ) -> Result<(), Failure> {
     let with_destination = |message: &BrowsedMessage| {
-        Some((message.offset(), to(&message.headers().unwrap_or_default())?))
+        Some(Chosen::new(message, to(&message.headers().unwrap_or_default())?))
     };
     let mut search = filter.search_to_change(client, from)?;
     while !transfer.has_reached_max() {
@@ -274,10 +289,7 @@ fn print_report(from: &QueueName, tally: &Tally, json: bool) -> Result<(), Failu
 async fn wait_for_arrival(client: &Client, from: &QueueName) -> Result<(), Failure> {
     let until = Instant::now() + ARRIVAL_TIMEOUT;
     loop {
-        let mut waiting = client.describe(from).await?.counts.dead_letters_waiting;
-        if waiting > 0 {
-            waiting = waiting.saturating_sub(kept::count(client, from).await?);
-        }
+        let waiting = in_transit(client, from).await?;
         if waiting == 0 {
             return Ok(());
         }

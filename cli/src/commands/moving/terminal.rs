@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bellwether_client::{Described, QueryError, QueueName};
+use bellwether_management::operations::free_capacity::refuses_overflow;
 use bellwether_management::operations::moving::{BATCH_MAX, Supervisor};
 use indicatif::ProgressBar;
 use tokio::time::Instant;
@@ -76,11 +77,19 @@ impl Supervisor for Terminal {
     }
 
     fn full(destination: &Described) -> Failure {
+        let other_way = match refuses_overflow(destination) {
+            true => "",
+            false => ", or pass --displace to let it drop its oldest messages",
+        };
         Failure::NotDone(format!(
-            "queue {} is full (with {}) and refuses more; the remaining messages were left in \
-             place. Consume from it, then run the command again",
+            "queue {} is full (with {}), so the remaining messages for it were left in place. \
+             Consume from it or raise its limit and run the command again{other_way}",
             destination.queue.name,
             counted(destination.counts.ready, "message", "messages")
         ))
+    }
+
+    fn stopped(why: String) -> Failure {
+        Failure::NotDone(why)
     }
 }

@@ -93,7 +93,7 @@ struct DeclareArgs {
 pub async fn run(args: StreamArgs) -> Result<(), Failure> {
     let (client, json) = (args.client.client().await?, args.client.json);
     let (value, text) = match args.command {
-        StreamCommand::Read(args) => return read::run(&client, &args, json).await,
+        StreamCommand::Read(read) => return read::run(&client, &read, &args.client).await,
         StreamCommand::Search(args) => return Box::pin(search::run(&client, &args, json)).await,
         StreamCommand::Export(args) => return Box::pin(export::run(&client, &args, json)).await,
         StreamCommand::Describe { name } => return describe(&client, &name, json).await,

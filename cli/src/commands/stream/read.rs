@@ -13,9 +13,9 @@ use clap::Args;
 use futures::FutureExt as _;
 
 use crate::commands::browse::as_json;
-use crate::commands::output::Output;
+use crate::commands::sink::{Line, Sink, SinkArgs};
 use crate::commands::table::{print_notice, print_warning};
-use crate::commands::waiting;
+use crate::commands::{ClientArgs, waiting};
 use crate::outcome::Failure;
 use crate::signals::Signals;
 
@@ -28,7 +28,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Flags of `stream read`.
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Without --count or --follow, the command exits after the last message that existed when it began."
+    after_help = "Without --count or --follow, the command exits after the last message that existed when it began.\n\
+         A cursor moves past a message once a pipe's reader has taken it, or a file has it on disk. \
+         Without --follow, the command then fails if the reader takes nothing for as long as --timeout."
 )]
 pub struct ReadArgs {
     /// Stream name
@@ -50,9 +52,16 @@ pub struct ReadArgs {
     /// Keep waiting for new messages
     #[arg(long, conflicts_with = "count")]
     follow: bool,
+    #[command(flatten)]
+    sink: SinkArgs,
 }
 
-pub async fn run(client: &Client, args: &ReadArgs, json: bool) -> Result<(), Failure> {
+pub async fn run(client: &Client, args: &ReadArgs, common: &ClientArgs) -> Result<(), Failure> {
+    let sink = match args.cursor {
+        Some(_) => Sink::open(&args.sink, (!args.follow).then_some(common.timeout.0))?,
+        None => Sink::Unchecked,
+    };
+    let writer = Writer { sink, json: common.json };
     let mut signals = Signals::catch()?;
     let builder = client.reader(args.name.as_str()).from(args.from);
     let builder = args.cursor.iter().fold(builder, |builder, name| builder.cursor(name.as_str()));
@@ -73,7 +82,7 @@ pub async fn run(client: &Client, args: &ReadArgs, json: bool) -> Result<(), Fai
     }
     let mut unread = Unread::of(client, &reader, args).await?;
     let read = tokio::select! {
-        read = write_all(client, &mut reader, &mut unread, args, json) => read,
+        read = write_all(client, &mut reader, &mut unread, args, writer) => read,
         () = signals.next() => if args.follow { Ok(()) } else { Err(Failure::Interrupted) },
     };
     reader.close().await?;
@@ -130,7 +139,7 @@ async fn write_all(
     reader: &mut PartitionedReader,
     unread: &mut Unread,
     args: &ReadArgs,
-    json: bool,
+    mut writer: Writer,
 ) -> Result<(), Failure> {
     let filter = StreamFilter { values: args.filters.clone(), match_unfiltered: false };
     let mut left = args.count.unwrap_or(u64::MAX);
@@ -139,7 +148,7 @@ async fn write_all(
     while !unread.0.is_empty() && left > 0 {
         let mut read = reader.next().now_or_never();
         if read.is_none() || batch.len() >= BATCH_MAX {
-            write(reader, &mut batch, json)?;
+            writer.write(reader, &mut batch).await?;
         }
         if read.is_none() {
             read = tokio::time::timeout(PROGRESS_INTERVAL, reader.next()).await.ok();
@@ -159,7 +168,7 @@ async fn write_all(
                 unread.advance(reader.last_partition(), end);
             }
             Some(Err(error)) => {
-                write(reader, &mut batch, json)?;
+                writer.write(reader, &mut batch).await?;
                 return Err(Failure::not_done(error));
             }
             None => {
@@ -169,24 +178,32 @@ async fn write_all(
             }
         }
     }
-    write(reader, &mut batch, json)
+    writer.write(reader, &mut batch).await
 }
 
-fn write(
-    reader: &PartitionedReader,
-    batch: &mut Vec<PartitionMessage>,
+struct Writer {
+    sink: Sink,
     json: bool,
-) -> Result<(), Failure> {
-    let mut out = Output::lock();
-    for message in batch.iter() {
-        match json {
-            true => {
-                out.json(&as_json(reader.partitions()[message.partition()].stream(), message))?
-            }
-            false => out.body(message.body())?,
+}
+
+impl Writer {
+    /// Writes and acks the whole batch.
+    async fn write(
+        &mut self,
+        reader: &PartitionedReader,
+        batch: &mut Vec<PartitionMessage>,
+    ) -> Result<(), Failure> {
+        while !batch.is_empty() {
+            let taken = self.sink.write(batch, |message| match self.json {
+                true => {
+                    Line::Json(as_json(reader.partitions()[message.partition()].stream(), message))
+                }
+                false => Line::Body(message.body()),
+            })?;
+            batch.drain(..taken).for_each(|message| reader.ack(&message));
+            // Lets a signal in between two turns of the sink.
+            tokio::task::yield_now().await;
         }
+        Ok(())
     }
-    out.finish()?;
-    batch.drain(..).for_each(|message| reader.ack(&message));
-    Ok(())
 }

@@ -274,8 +274,8 @@ async fn commands_report_dropped_dead_lettered_and_delayed_messages() {
     let scenario = Scenario::start().await;
     let run_cli = async |line: &str| scenario.run_cli(&line.split(' ').collect::<Vec<_>>()).await;
     run_cli("exchange declare dead --kind fanout").await.expect_success();
-    let dropped = run_cli("publish --exchange dead m").await;
-    assert!(dropped.stderr.contains("1 message was dropped"), "{}", dropped.stderr);
+    let dropped = run_cli("publish --exchange dead m").await.expect_failure(1);
+    assert!(dropped.contains("1 message was dropped"), "{dropped}");
 
     let declare = "queue declare jobs --max-length 9 --overflow dead-letter --retry-delay 1h";
     assert!(run_cli(declare).await.expect_failure(2).contains("--dead-letter-exchange"));
@@ -290,8 +290,15 @@ async fn commands_report_dropped_dead_lettered_and_delayed_messages() {
         "bad\n"
     );
 
-    // The message waits for its retry delay, and `get` must not call the queue empty.
+    // A look starts no retry delay.
     assert_eq!(run_cli("get jobs --wait 30s --requeue").await.expect_success(), "later\n");
+    let mut puller = scenario.driver.client().consumer("jobs").puller().await.unwrap();
+    let taken = puller.get(1, Duration::from_secs(30)).await.unwrap();
+    assert_eq!(taken.len(), 1);
+    puller.requeue_all(taken).await.unwrap();
+    puller.close().await;
+
+    // The message waits for its retry delay, and `get` must not call the queue empty.
     let none = run_cli("get jobs").await;
     assert!(none.stderr.contains("though 1 message is ready"), "{}", none.stderr);
 }

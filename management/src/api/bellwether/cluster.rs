@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use super::parse;
 use crate::api::input::{Fields, Segments};
 use crate::api::{Answer, Route, Status};
-use crate::operations::conditions::with_condition;
+use crate::operations::conditions::{Conditions, with_condition};
+use crate::operations::stop_impact;
 use crate::{ApiError, Caller};
 
 const DRAIN: &str = "/api/bellwether/brokers/{id}/drain";
@@ -35,9 +36,18 @@ pub(super) fn routes() -> Vec<Route> {
         },
         "degraded": [{ "kind": "slow", "evidence": "The broker is slow: its syncs take ..." }],
     });
+    let ensemble = json!({
+        "summary": "ZooKeeper: 2 of 3 servers serving; not serving: zk3:2181",
+        "warning": "ZooKeeper servers that do not serve or answer: zk3:2181. ...",
+    });
     vec![
         Route::get("/api/bellwether/cluster", show, "Show the brokers and their leaderships")
-            .returns(json!({ "coordinator_connected": true, "serving": 1, "brokers": [broker] })),
+            .returns(json!({
+                "coordinator_connected": true, "serving": 1, "brokers": [broker],
+                "zookeeper": ensemble,
+            })),
+        Route::get(DRAIN, preview, "Name the queues that a stop of the broker would halt")
+            .returns(json!({ "queues": 1, "warning": "stopping broker 1 now would take ..." })),
         Route::put(DRAIN, drain, "Move leaderships, or replicas too, off a broker")
             .body(json!({ "replicas": false }), &[])
             .status(204, "The drain is recorded, and the moves follow"),
@@ -48,9 +58,16 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn show(caller: Caller) -> Answer {
     let client = caller.any_client().await?;
-    let (status, overview) = tokio::try_join!(client.cluster_status(), client.overview(None))?;
+    // The broker asks ZooKeeper's servers only for a query that may name a queue.
+    let conditions = Conditions::query(&client, None, 1);
+    let (status, overview, conditions) =
+        tokio::try_join!(client.cluster_status(), client.overview(None), conditions)?;
+    let ensemble = conditions
+        .zookeeper_line()
+        .map(|summary| json!({ "summary": summary, "warning": conditions.zookeeper_warning() }));
     Ok(Json(json!({
         "coordinator_connected": status.coordinator_connected,
+        "zookeeper": ensemble,
         "serving": caller.node().broker.0,
         "brokers": overview.brokers.iter().map(as_json).collect::<Value>(),
     })))
@@ -92,6 +109,12 @@ fn session_json(session: &CoordinatorSession) -> Value {
     })
 }
 
+async fn preview(caller: Caller, path: Segments) -> Answer {
+    let (broker, client) = (broker_id(&path)?, caller.any_client().await?);
+    let queues = stop_impact::queues_needing(&client, broker).await?;
+    Ok(Json(json!({ "queues": queues.len(), "warning": stop_impact::warning(broker, &queues) })))
+}
+
 async fn drain(caller: Caller, path: Segments, body: Fields) -> Status {
     let DrainRequest { replicas } = parse(&body)?;
     set_drain(&caller, &path, Some(if replicas { Drain::Copies } else { Drain::Leaderships })).await
@@ -102,10 +125,12 @@ async fn undrain(caller: Caller, path: Segments) -> Status {
 }
 
 async fn set_drain(caller: &Caller, path: &Segments, drain: Option<Drain>) -> Status {
-    let id = path
-        .get("id")
-        .parse()
-        .map_err(|_| ApiError::bad_request("a broker id is a number, such as 2"))?;
-    caller.any_client().await?.drain(BrokerId(id), drain).await?;
+    let broker = broker_id(path)?;
+    caller.any_client().await?.drain(broker, drain).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn broker_id(path: &Segments) -> Result<BrokerId, ApiError> {
+    let id = path.get("id").parse();
+    id.map(BrokerId).map_err(|_| ApiError::bad_request("a broker id is a number, such as 2"))
 }

@@ -3,12 +3,12 @@
 //! One request works for a bounded time and says where to continue, so a caller can show progress
 //! and stop. Each message arrives exactly once, whatever happens between the requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::Json;
 use bellwether_client::admin::{Basis, BrowsedMessage};
-use bellwether_client::{Client, Described, QueryError, QueueName};
+use bellwether_client::{Client, Described, MessageFilter, QueryError, QueueName};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
@@ -16,7 +16,9 @@ use tokio::time::Instant;
 use super::{BASIS_EXAMPLE, chosen_offsets, from_leader, parse};
 use crate::api::input::{Fields, Segments};
 use crate::api::{Route, scope};
-use crate::operations::moving::{BATCH_MAX, Death, KeptChoice, REASONS, Supervisor, Transfer};
+use crate::operations::moving::{
+    BATCH_MAX, Chosen, Death, KeptChoice, REASONS, Supervisor, Terms, Transfer,
+};
 use crate::{ApiError, Caller};
 
 /// A request starts no further batch after this time.
@@ -32,28 +34,30 @@ struct Order {
     /// For a redrive: return the kept messages even to a dead-letter queue.
     #[serde(default)]
     kept: bool,
+    /// Lets a full destination drop its oldest messages.
+    #[serde(default)]
+    displace: bool,
     max: Option<u64>,
     #[serde(default)]
     from: u64,
     until: Option<u64>,
-    /// For a move of chosen messages.
+    /// For chosen messages.
     basis: Option<String>,
     offsets: Option<Vec<u64>>,
 }
 
 impl Order {
-    /// The chosen messages with their destination, if the order names any.
+    /// The chosen messages, if the order names any.
     fn choice(&self) -> Result<Option<Choice>, ApiError> {
         let has_range = self.from > 0 || self.until.is_some();
-        match (&self.basis, &self.offsets, &self.destination) {
-            (None, None, _) => Ok(None),
-            (Some(basis), Some(offsets), Some(to)) if !has_range => {
-                let to = QueueName::new(to)?;
-                let messages = chosen_offsets(offsets)?.into_iter().map(|at| (at, to.clone()));
-                Ok(Some(Choice { basis: basis.parse()?, messages: messages.collect() }))
+        match (&self.basis, &self.offsets) {
+            (None, None) => Ok(None),
+            (Some(basis), Some(offsets)) if !has_range => {
+                let offsets = chosen_offsets(offsets)?.into_iter().collect();
+                Ok(Some(Choice { basis: basis.parse()?, offsets }))
             }
             _ => Err(ApiError::bad_request(
-                "chosen messages need 'basis', 'offsets' and 'destination', and take no range",
+                "chosen messages need 'basis' and 'offsets', and take no range",
             )),
         }
     }
@@ -61,7 +65,7 @@ impl Order {
 
 struct Choice {
     basis: Basis,
-    messages: Vec<(u64, QueueName)>,
+    offsets: BTreeSet<u64>,
 }
 
 #[derive(Default, Serialize)]
@@ -95,14 +99,17 @@ pub(super) fn routes() -> Vec<Route> {
             .body(
                 json!({
                     "destination": "orders", "max": 10, "from": 0, "until": 5000,
-                    "basis": BASIS_EXAMPLE, "offsets": [7],
+                    "basis": BASIS_EXAMPLE, "offsets": [7], "displace": false,
                 }),
                 &["destination"],
             )
             .returns(report.clone()),
         Route::post("/api/bellwether/queues/{vhost}/{name}/redrive", redrive, redrives)
             .body(
-                json!({ "reason": "rejected", "kept": false, "max": 10, "from": 0, "until": 5000 }),
+                json!({
+                    "reason": "rejected", "kept": false, "max": 10, "from": 0, "until": 5000,
+                    "basis": BASIS_EXAMPLE, "offsets": [7], "displace": false,
+                }),
                 &[],
             )
             .returns(report),
@@ -139,7 +146,8 @@ async fn redrive(caller: Caller, path: Segments, body: Fields) -> Result<Json<Re
         (is_wanted && death.queue.as_str() != name).then_some(death.queue)
     };
     // A range names chosen messages, or continues a request that has taken the kept ones.
-    let with_kept = reason.is_none() && order.from == 0 && order.until.is_none();
+    let is_whole_queue = order.from == 0 && order.until.is_none() && order.offsets.is_none();
+    let with_kept = reason.is_none() && is_whole_queue;
     let kept = match (with_kept, order.kept) {
         (true, true) => KeptChoice::Return,
         (true, false) => KeptChoice::ReturnUnlessGivenUp,
@@ -163,22 +171,24 @@ async fn run(
         from_leader(source, client.count_removable(source, *basis, offsets)).await?;
     }
     let mover = from_leader(source, client.consumer(source).mover()).await?;
-    let mut transfer = Transfer::new(client, mover, order.max, Request);
+    let has_one_destination = order.destination.is_some();
+    let terms = Terms { max: order.max, displace: order.displace, has_one_destination };
+    let source_name = QueueName::new(source)?;
+    let mut transfer = Transfer::new(client, &source_name, mover, terms, Request);
     let mut report = Report::default();
     let mut outcome = match choice {
-        Some(Choice { basis, messages }) => {
-            transfer.mover.set_basis(basis);
-            transfer.move_chosen(messages).await
-        }
+        Some(choice) => move_choice(client, &mut transfer, source, choice, destination).await,
         None => scan(client, &mut transfer, source, order, destination, &mut report).await,
     };
     if outcome.is_ok() {
-        outcome = transfer.redrive_kept(&QueueName::new(source)?, kept).await;
+        outcome = transfer.finish(kept).await;
     }
     let Transfer { mover, tally, .. } = transfer;
     mover.close().await;
     match outcome {
-        Err(error) if tally.moved.is_empty() && tally.unknown == 0 => return Err(error),
+        Err(error) if tally.moved.is_empty() && tally.unknown == 0 && report.next.is_none() => {
+            return Err(error);
+        }
         // An error status would claim that nothing was done (G11).
         Err(error) => report.error = Some(error.reason),
         Ok(()) => {}
@@ -188,6 +198,27 @@ async fn run(
     report.unknown = tally.unknown;
     report.kept_left = tally.kept_left;
     Ok(Json(report))
+}
+
+/// Reads the chosen messages first, because their sizes decide how many fit.
+async fn move_choice(
+    client: &Client,
+    transfer: &mut Transfer<'_, Request>,
+    source: &str,
+    choice: Choice,
+    destination: impl Fn(&BrowsedMessage) -> Option<QueueName>,
+) -> Result<(), ApiError> {
+    let mut filter = MessageFilter::default();
+    filter.offsets = Some(choice.offsets);
+    let mut search = client.search(source, filter)?.based_on(choice.basis);
+    let mut chosen = Vec::new();
+    while let Some(page) = from_leader(source, search.next_page(u64::MAX)).await? {
+        chosen.extend(
+            page.matches.iter().filter_map(|one| Some(Chosen::new(one, destination(one)?))),
+        );
+    }
+    transfer.mover.set_basis(choice.basis);
+    transfer.move_chosen(chosen).await
 }
 
 /// Moves messages oldest first. If time runs out, it notes in `report` where to continue.
@@ -209,7 +240,7 @@ async fn scan(
             transfer.mover.set_basis(basis);
         }
         let wanted = page.iter().filter(|message| message.offset() < until);
-        let chosen = wanted.filter_map(|one| Some((one.offset(), destination(one)?)));
+        let chosen = wanted.filter_map(|one| Some(Chosen::new(one, destination(one)?)));
         transfer.move_chosen(chosen.collect()).await?;
         if transfer.has_reached_max() || browser.next_offset() >= until {
             break;
@@ -257,5 +288,9 @@ impl Supervisor for Request {
         ApiError::bad_request(format!(
             "queue {name} is full, so the other messages were left in place"
         ))
+    }
+
+    fn stopped(why: String) -> ApiError {
+        ApiError::bad_request(why)
     }
 }

@@ -14,7 +14,7 @@ import { nameField } from "./suggestions.js";
 
 /**
  * @import { Submission } from "../components/dialog.js"
- * @import { Chosen, Message, MoveReport, Queue } from "../types.js"
+ * @import { Chosen, MoveReport, Queue } from "../types.js"
  */
 
 /** @type {[string, string][]} */
@@ -31,7 +31,7 @@ const REASONS = [
  * @param {Chosen} [chosen] Move only these.
  */
 export function openMove(queue, chosen) {
-  const move = new Move(queue, "move", chosen ? addressOf(chosen) : {});
+  const move = new Move(queue, "move", chosen ? addressOf(chosen) : {}, chosen?.messages.length);
   const what = chosen ? counted(chosen.messages.length, "message") : "messages";
   openDialog({
     title: [`Move ${what} from `, name(queue.name)],
@@ -46,6 +46,7 @@ export function openMove(queue, chosen) {
             " out of this queue, oldest first. Each arrives exactly once.",
           ),
       fields(nameField("To queue", "destination", "queues", queue.vhost), !chosen && maxField()),
+      displaceField(),
       move.progress(),
     ],
     action: "Move",
@@ -56,15 +57,16 @@ export function openMove(queue, chosen) {
 
 /**
  * @param {Queue} queue
- * @param {Message} [message] Redrive only this one.
+ * @param {Chosen} [chosen] Redrive only these, which are dead letters.
  */
-export function openRedrive(queue, message) {
-  const range = message ? { from: message.offset, until: message.offset + 1 } : {};
-  const move = new Move(queue, "redrive", range);
-  const explanation = message?.death
+export function openRedrive(queue, chosen) {
+  const move = new Move(queue, "redrive", chosen ? addressOf(chosen) : {}, chosen?.messages.length);
+  const what = chosen ? counted(chosen.messages.length, "dead letter") : "dead letters";
+  const origins = [...new Set(chosen?.messages.map(({ death }) => death?.queue ?? ""))];
+  const explanation = chosen
     ? [
-        "The message leaves this queue and returns to ",
-        h("strong", null, name(message.death.queue)),
+        "Each leaves this queue and returns to the queue that last dead-lettered it: ",
+        origins.map((origin, index) => [index > 0 && ", ", h("strong", null, name(origin))]),
         ".",
       ]
     : [
@@ -76,16 +78,15 @@ export function openRedrive(queue, message) {
           : "",
       ];
   openDialog({
-    title: [
-      message ? `Redrive message #${message.offset} from ` : "Redrive dead letters from ",
-      name(queue.name),
-    ],
+    title: [`Redrive ${what} from `, name(queue.name)],
     body: () => [
       h("p", null, explanation),
-      !message && fields(selectField("Reason", "reason", REASONS), maxField()),
-      !message &&
+      chosen && previewList(chosen.messages),
+      !chosen && fields(selectField("Reason", "reason", REASONS), maxField()),
+      !chosen &&
         queue.kept &&
         checkbox("Return the kept messages even to a dead-letter queue", "kept", false),
+      displaceField(),
       move.progress(),
     ],
     action: "Redrive",
@@ -100,10 +101,16 @@ function maxField() {
   return textField("At most", "max", { type: "number", min: 1, placeholder: "All" });
 }
 
+function displaceField() {
+  const hint = "otherwise only the messages that fit are moved";
+  return checkbox("Let a full queue drop its oldest messages", "displace", false, hint);
+}
+
 /** Repeats the request until the broker has no more to move, or the dialog is closed. */
 class Move {
   #path;
   #range;
+  #chosen;
   /** @type {number | null} */
   #moved = null;
 
@@ -111,10 +118,12 @@ class Move {
    * @param {Queue} queue
    * @param {"move" | "redrive"} operation
    * @param {object} range The fields of the request that restrict it to some messages.
+   * @param {number} [chosen] The number of those messages.
    */
-  constructor(queue, operation, range) {
+  constructor(queue, operation, range, chosen) {
     this.#path = api("bellwether", "queues", queue.vhost, queue.name, operation);
     this.#range = range;
+    this.#chosen = chosen;
   }
 
   progress() {
@@ -130,6 +139,7 @@ class Move {
    */
   async run(order, { form, redraw, closed }) {
     const max = Number(read(form, "max"));
+    const displace = form.has("displace");
     /** @type {MoveReport[]} */
     const reports = [];
     let range = this.#range;
@@ -137,7 +147,7 @@ class Move {
       while (!closed.aborted) {
         const left = max > 0 ? max - total(reports, "moved") - unknown(reports) : null;
         /** @type {MoveReport} */
-        const report = await send("POST", this.#path, { ...order, ...range, max: left });
+        const report = await send("POST", this.#path, { ...order, ...range, displace, max: left });
         reports.push(report);
         if (report.next === null) break;
         // Only the first request takes the kept messages.
@@ -153,7 +163,7 @@ class Move {
     } finally {
       this.#moved = null;
     }
-    return outcome(reports);
+    return outcome(reports, this.#chosen);
   }
 }
 
@@ -173,8 +183,9 @@ function unknown(reports) {
 /**
  * The confirmation. Throws if anything is left for the user to deal with.
  * @param {MoveReport[]} reports
+ * @param {number} [chosen] How many messages the user has picked.
  */
-function outcome(reports) {
+function outcome(reports, chosen = 0) {
   const names = (/** @type {"moved" | "missing"} */ field) => {
     const all = [...new Set(reports.flatMap((report) => Object.keys(report[field])))];
     return all.length > 3 ? counted(all.length, "queue") : all.join(", ");
@@ -182,7 +193,7 @@ function outcome(reports) {
   const [moved, missing, error] = [
     total(reports, "moved"),
     total(reports, "missing"),
-    reports.at(-1)?.error,
+    reports.findLast((report) => report.error)?.error,
   ];
   const keptLeft = reports[0]?.kept_left ?? 0;
   const done =
@@ -190,7 +201,10 @@ function outcome(reports) {
       ? `Moved ${counted(moved, "message")} to ${names("moved")}.`
       : "Nothing was moved.") +
     (keptLeft > 0 ? ` ${counted(keptLeft, "kept message")} stayed in this dead-letter queue.` : "");
+  const skipped = error ? 0 : chosen - moved - missing - unknown(reports);
   const problems = [
+    skipped > 0 &&
+      `Skipped ${counted(skipped, "message")}: held by a consumer, not due yet, or no longer in this queue.`,
     missing > 0 &&
       `${counted(missing, "message")} stayed because the destination no longer exists: ${names("missing")}.`,
     unknown(reports) > 0 &&

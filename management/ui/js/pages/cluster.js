@@ -6,24 +6,56 @@ import { degradedBadge, degradedTone } from "../components/degraded.js";
 import { openDialog } from "../components/dialog.js";
 import { timeline } from "../components/elections.js";
 import { checkbox } from "../components/fields.js";
+import { issueRow, loadIssues } from "../components/issues.js";
 import { badge, chips, muted, name } from "../components/text.js";
 import { zooKeeperCard } from "../components/zookeeper.js";
 import { api, attempt, get, send } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes, count, counted, duration, UNKNOWN } from "../core/format.js";
+import { bytes, count, counted, duration, sentence, UNKNOWN } from "../core/format.js";
 import { page } from "../core/page.js";
 import { href, scope } from "../core/router.js";
 import { has } from "../core/session.js";
+import { emit } from "../core/signals.js";
 
 /**
  * @import { ApiError } from "../core/api.js"
- * @import { Balance, Broker, Cluster, Election } from "../types.js"
+ * @import { Balance, Broker, Cluster, Election, Issue } from "../types.js"
  */
 
 const ELECTIONS_MAX = 500;
 
 export function clusterPage() {
-  return page("Cluster", load, view);
+  const health = new Health();
+  return page(
+    "Cluster",
+    (signal) => {
+      health.refresh();
+      return load(signal);
+    },
+    (data) => view(data, health),
+  );
+}
+
+/** The issues load on their own, because a silent broker delays them by seconds. */
+class Health {
+  /** @type {Issue[]} */
+  #issues = [];
+  #isLoading = false;
+
+  async refresh() {
+    if (this.#isLoading) return;
+    this.#isLoading = true;
+    this.#issues = await loadIssues(null).catch((/** @type {Error} */ error) => [
+      { severity: "warning", text: `Health is unknown: ${error.message}`, count: 0, queues: [] },
+    ]);
+    this.#isLoading = false;
+    emit("redraw");
+  }
+
+  view() {
+    const rows = this.#issues.map(issueRow);
+    return rows.length > 0 && card("Needs attention", null, h("ul", null, rows));
+  }
 }
 
 /**
@@ -38,8 +70,11 @@ function load(signal) {
   ]);
 }
 
-/** @param {[Cluster, Balance | ApiError, Election[] | ApiError]} data */
-function view([cluster, balance, elections]) {
+/**
+ * @param {[Cluster, Balance | ApiError, Election[] | ApiError]} data
+ * @param {Health} health
+ */
+function view([cluster, balance, elections], health) {
   const live = cluster.brokers.filter((broker) => broker.live).length;
   const below = `${live} of ${counted(cluster.brokers.length, "broker")} live. Broker ${cluster.serving} serves this page.`;
   const vhost = scope();
@@ -50,12 +85,13 @@ function view([cluster, balance, elections]) {
         "critical",
         "The coordinator cannot be reached. Elections and declarations wait, and this page may be out of date.",
       ),
+    health.view(),
     h(
       "div.brokers",
       null,
       cluster.brokers.map((broker) => brokerCard(broker, cluster.brokers, balance)),
     ),
-    zooKeeperCard(cluster.brokers),
+    zooKeeperCard(cluster),
     movesCard(balance),
     card(
       "Elections",
@@ -135,7 +171,11 @@ function status({ live, responds, drain, leaderships, replicas, degraded }) {
  * @param {Broker} broker
  * @param {Broker[]} all
  */
-function confirmDrain({ id, leaderships, replicas }, all) {
+async function confirmDrain({ id, leaderships, replicas }, all) {
+  /** @type {{ warning: string | null }} */
+  const { warning } = await get(api("bellwether", "brokers", id, "drain")).catch((error) => ({
+    warning: `It is unknown whether stopping broker ${id} would halt queues: ${error.message}`,
+  }));
   const hasSuccessor = all.some((other) => other.id !== id && other.live && !other.drain);
   openDialog({
     title: `Drain broker ${id}?`,
@@ -145,8 +185,10 @@ function confirmDrain({ id, leaderships, replicas }, all) {
         null,
         "Other brokers take over its ",
         h("strong", null, counted(leaderships, "leadership")),
-        ", so that it can be stopped for maintenance. No message is lost, and its clients stay connected.",
+        warning ? "." : ", so that it can be stopped for maintenance.",
+        " No message is lost, and its clients stay connected.",
       ),
+      warning && notice("critical", sentence(warning)),
       checkbox(
         `Move its ${counted(replicas, "replica")} too`,
         "replicas",

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_journal::Headroom;
 use bellwether_log::{Record, TransferRun};
-use bellwether_protocol::client::BacklogResponse;
+use bellwether_protocol::client::{BacklogResponse, Overflow};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::OffsetRange;
 use bellwether_queue::KeptBounds;
@@ -200,14 +200,19 @@ fn within_room(log: &ReplicatedLog, max: u64) -> Option<Vec<TransferRun>> {
     };
     let room =
         limits.max_length.unwrap_or(u64::MAX).saturating_sub(machine.waiting() + uncommitted);
-    let mut free_bytes = limits.max_bytes.unwrap_or(u64::MAX).saturating_sub(counts.bytes);
+    let mut free_bytes =
+        limits.max_bytes.unwrap_or(u64::MAX).saturating_sub(machine.waiting_bytes());
     let mut runs = Vec::new();
     for part in machine.kept_to_move(max.min(room)) {
         let mut end = part.run.first;
         while end < part.run.end {
-            let bytes = machine.kept_bytes_in(OffsetRange::new(end, end.plus(1)));
-            let Some(left) = free_bytes.checked_sub(bytes) else { break };
-            free_bytes = left;
+            let bytes = machine.kept_limit_bytes(end);
+            // A queue that refuses publishes accepts the message that crosses its limit.
+            let needed = if limits.overflow == Overflow::RejectPublish { 1 } else { bytes };
+            if free_bytes < needed {
+                break;
+            }
+            free_bytes = free_bytes.saturating_sub(bytes);
             end = end.plus(1);
         }
         if end > part.run.first {

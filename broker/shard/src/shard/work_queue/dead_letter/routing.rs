@@ -14,6 +14,7 @@ use crate::shard::dead_letter_port::{
 };
 use crate::shard::log::{Fault, ReplicatedLog};
 use crate::shard::removal_log::Removal;
+use crate::shard::work_queue::length_limit::message_size;
 
 /// Maximum targets across all routes of one transfer, which take 1 MiB in the log. A single dead
 /// letter may have more.
@@ -259,6 +260,8 @@ fn skip(
     for (index, message) in (0..).zip(messages.iter()) {
         let bytes = message.size().max(share) as u64;
         log.machine_mut().keep(run.first.plus(index), cause, bytes, now_ms);
+        let limit_bytes = message_size(log.definition())(&message).max(1) as u64;
+        log.machine_mut().set_kept_limit_bytes(run.first.plus(index), limit_bytes);
     }
 }
 
