@@ -139,6 +139,24 @@ class Rendering(unittest.TestCase):
         self.assertEqual(render(flag), render(flag))
         self.assertNotEqual(render(), render())
 
+    def test_a_rendering_without_a_cluster_makes_the_generated_secret_immutable(self):
+        secrets = of_kind("Secret", render())
+        flags = {"cluster-id" in each["data"]: each.get("immutable") for each in secrets}
+        self.assertEqual(flags, {True: True, False: None})
+
+    def test_only_the_named_peers_may_read_the_metrics(self):
+        def peers(*flags):
+            rules = of_kind("NetworkPolicy", render(*flags))[0]["spec"]["ingress"]
+            return [rule["from"] for rule in rules if {"port": 7420} in rule["ports"]]
+
+        def namespace(label, value):
+            return {"namespaceSelector": {"matchLabels": {label: value}}}
+
+        both = [namespace("kubernetes.io/metadata.name", name) for name in ("shop", "monitoring")]
+        self.assertEqual(peers(), [])
+        self.assertEqual(peers("--set=monitoring.serviceMonitor=true"), [both])
+        self.assertEqual(peers(ALL_OPTIONS), [[namespace("team", "monitoring")]])
+
     def test_the_package_holds_the_dashboard_and_rules_for_its_own_job(self):
         directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         run("helm", "package", CHART, "--destination", directory)

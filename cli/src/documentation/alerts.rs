@@ -12,7 +12,8 @@ const HANDBOOK: &str = include_str!("../../../docs/runbooks.md");
 
 /// Labels that Prometheus adds to every series.
 const SCRAPED: [&str; 2] = ["job", "instance"];
-const FUNCTIONS: [&str; 13] = [
+const FUNCTIONS: [&str; 14] = [
+    "absent",
     "label_replace",
     "sum",
     "max",

@@ -138,8 +138,10 @@ ingress:
 
 networkPolicy:
   enabled: true
-  # NetworkPolicy peers that may reach the client ports and the metrics. Empty lists admit all.
+  # NetworkPolicy peers that may reach the client ports. An empty list admits all.
   clientsFrom: []
+  # Peers that may read the metrics, which name all queues. An empty list admits nobody, or with
+  # monitoring.serviceMonitor the release's namespace and the namespace `monitoring`.
   metricsFrom: []
 
 monitoring:

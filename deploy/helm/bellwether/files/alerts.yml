@@ -14,6 +14,15 @@ groups:
           summary: "A broker is down or unreachable"
           description: "Scrapes of {{ $labels.instance }} have failed for one minute. If the broker is down, its queues fail over to their other in-sync replicas."
           runbook_url: docs/runbooks.md#bellwetherbrokerdown
+      - alert: BellwetherNoBrokerScraped
+        expr: 'absent(up{job="bellwether"} == 1)'
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus scrapes no broker"
+          description: "No broker has been scraped for five minutes, so the alerts about queues, disks and memory cannot fire."
+          runbook_url: docs/runbooks.md#bellwethernobrokerscraped
       - alert: BellwetherQueueWithoutLeader
         expr: 'max(bellwether_queues_without_leader{job="bellwether"}) > 0'
         for: 1m

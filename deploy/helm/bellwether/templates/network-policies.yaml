@@ -26,10 +26,17 @@ spec:
       {{- with .Values.networkPolicy.clientsFrom }}
       from: {{ toJson . }}
       {{- end }}
+    {{- /* The metrics name every tenant's queues. No policy applies to the kubelet's probes. */}}
+    {{- if .Values.networkPolicy.metricsFrom }}
     - ports: [{ port: 7420 }]
-      {{- with .Values.networkPolicy.metricsFrom }}
-      from: {{ toJson . }}
-      {{- end }}
+      from: {{ toJson .Values.networkPolicy.metricsFrom }}
+    {{- else if .Values.monitoring.serviceMonitor }}
+    - ports: [{ port: 7420 }]
+      from:
+        {{- range list .Release.Namespace "monitoring" | uniq }}
+        - namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: {{ quote . }} } }
+        {{- end }}
+    {{- end }}
 {{- if include "bellwether.zookeeperHosts" . }}
 ---
 apiVersion: networking.k8s.io/v1

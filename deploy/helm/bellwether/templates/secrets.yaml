@@ -18,6 +18,11 @@ metadata:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-weight: "-2"
     {{- end }}
+{{- if include "bellwether.isOffline" . }}
+# Every rendering that cannot read the cluster has new values, and must not replace the first ones.
+# If an apply fails on this Secret, set auth.existingSecret to its name. Do not delete it.
+immutable: true
+{{- end }}
 data:
   {{- /* `bellwether certs` reads PKCS #8, which Helm writes only for Ed25519. */}}
   {{- $ca := genCAWithKey "Bellwether brokers" 36500 (genPrivateKey "ed25519") }}

@@ -354,8 +354,9 @@ fn streams_and_scheduled_messages_need_no_consumer() {
 
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 58] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 59] = [
     ("BrokerDown", &[("up", "0+0x180")]),
+    ("NoBrokerScraped", &[("up", "_x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
     ("QueueBelowMinIsr", &[("bellwether_queues_below_min_isr", "1+0x180")]),
     ("QueueTainted", &[("bellwether_queues_tainted", "1+0x180")]),
