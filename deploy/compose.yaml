@@ -55,6 +55,8 @@ x-broker-environment: &broker-environment
   BELLWETHER_SESSION_TIMEOUT_MS: "2000"
   # No TLS: the ports are published on loopback only, and the networks are private to this project.
   BELLWETHER_INSECURE: "true"
+  # For the same reason, the CLI needs no login. Remove this line if you publish a port elsewhere.
+  BELLWETHER_LOGIN: "off"
   BELLWETHER_AMQP_PLAINTEXT_LOGIN: "true"
   BELLWETHER_HTTP_PLAINTEXT_LOGIN: "true"
 

@@ -54,7 +54,7 @@ inside bellwether --version
 # Its process is the child of buildah's that runs the program.
 broker() { pgrep -f '^/usr/bin/bellwether serve' | tail -n 1; }
 start() {
-    inside /usr/local/bin/bellwether-entrypoint serve --id 1 --zookeeper 127.0.0.1:2181/bellwether --insecure --advertise 127.0.0.1 --peer-advertise 127.0.0.1 >>"$folder/broker.log" 2>&1 &
+    inside /usr/local/bin/bellwether-entrypoint serve --id 1 --zookeeper 127.0.0.1:2181/bellwether --insecure --login off --advertise 127.0.0.1 --peer-advertise 127.0.0.1 >>"$folder/broker.log" 2>&1 &
     running=$!
     # shellcheck disable=SC2086
     until_so "healthy, as the image's own check says" inside $(sed 's/^\[CMD \(.*\)\]$/\1/' <<<"$health")

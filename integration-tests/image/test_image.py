@@ -453,7 +453,7 @@ class Mode(ImageTest):
     def test_a_cluster_broker_starts_as_before_and_never_becomes_standalone(self):
         broker = self.container("/var/lib/bellwether", RABBITMQ_SSL_VERIFY="verify_peer")
         command = (
-            "serve --id 1 --zookeeper 127.0.0.1:2181/bellwether --insecure "
+            "serve --id 1 --zookeeper 127.0.0.1:2181/bellwether --insecure --login off "
             "--advertise 127.0.0.1 --peer-advertise 127.0.0.1"
         )
         broker.start(*command.split(), until="cannot be reached")

@@ -353,13 +353,15 @@ pub fn check<'a>(settings: &'a Settings, tls: &Tls) -> Result<Checked<'a>, Addre
     let certificates = settings.tls.client_certificates();
     let secure = tls.client().is_some() && !tls.accepts_plain_clients();
     let login = settings.is_login_required();
+    let forbids_bypass = settings.forbids_login_bypass();
     let amqp_specs = check_amqp(settings, tls.client().is_some())?;
     let http = check_http(settings, tls.client().is_some())?;
     let protocols = check_protocols(settings, tls.client().is_some())?;
     let is_standalone = settings.is_standalone();
     let settings = &settings.network;
     let insecure = settings.insecure;
-    let authenticated = login || certificates == ClientCertificates::Required;
+    let needs_certificate = certificates == ClientCertificates::Required;
+    let authenticated = login || needs_certificate;
     let client = ListenerSpec {
         flag: "--listen",
         listen: &settings.listen,
@@ -379,7 +381,8 @@ pub fn check<'a>(settings: &'a Settings, tls: &Tls) -> Result<Checked<'a>, Addre
             // `--insecure`.
             open: PortKind::Brokers {
                 insecure,
-                clients_guarded: (authenticated || secure) && !tls.accepts_plain_peers(),
+                clients_guarded: (forbids_bypass || needs_certificate || secure)
+                    && !tls.accepts_plain_peers(),
             },
         },
     };

@@ -241,8 +241,10 @@ fn each_port_that_other_machines_can_use_without_a_login_gets_a_warning() {
         warnings.map(|rest| rest.split(' ').next().unwrap().to_owned()).collect()
     };
     let remote = "--listen 192.0.2.1:1 --amqp-listen 192.0.2.1:2 --zookeeper 192.0.2.1:3/a";
-    let all = warned(&format!("{remote} --peer-listen 192.0.2.1:4 --admin-listen 0.0.0.0:5"));
-    assert_eq!(all, ["listen", "peer-listen", "admin-listen", "zookeeper"]);
+    let all = format!("{remote} --peer-listen 192.0.2.1:4 --admin-listen 0.0.0.0:5");
+    assert_eq!(warned(&all), ["peer-listen", "admin-listen", "zookeeper"]);
+    let anonymous = warned(&format!("{all} --login off"));
+    assert_eq!(anonymous, ["listen", "peer-listen", "admin-listen", "zookeeper"]);
     assert_eq!(warned(&format!("{remote} --login required --zookeeper-auth open")), ["zookeeper"]);
     assert_eq!(warned(&format!("{remote} --login required --zookeeper-auth u:p")), [""; 0]);
     assert_eq!(warned("--zookeeper localhost:3/a --admin-listen 127.0.0.1:5"), [""; 0]);

@@ -4,14 +4,14 @@ use std::net::ToSocketAddrs;
 
 use clap::{Args, ValueEnum};
 
-use super::NetworkSettings;
+use super::Settings;
 
 /// Client authentication settings.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Login")]
 pub struct LoginSettings {
-    /// Whether clients must log in [default: off if --listen is a loopback address, or with
-    /// --insecure and no TLS; otherwise required]
+    /// Whether native clients must log in [default: off if all client ports are on loopback;
+    /// otherwise required]
     ///
     /// `required` refuses anonymous clients, even on loopback. `off` gives anonymous clients full
     /// access; on a non-loopback address it needs mandatory client certificates or `insecure`.
@@ -40,14 +40,62 @@ impl LoginSettings {
     pub fn is_off(&self) -> bool {
         self.login == Some(LoginMode::Off)
     }
+}
 
-    /// Whether anonymous clients are refused. If clients use TLS, `insecure` alone does not disable
-    /// login.
-    pub fn is_required(&self, network: &NetworkSettings, tls: bool) -> bool {
-        match self.login {
-            Some(mode) => mode == LoginMode::Required,
-            None => (tls || !network.insecure) && !is_loopback(&network.listen),
+impl Settings {
+    /// Whether anonymous native clients are refused.
+    pub fn is_login_required(&self) -> bool {
+        self.is_standalone()
+            || self.login.login == Some(LoginMode::Required)
+            || self.login_required_by().is_some()
+    }
+
+    /// Whether the broker refuses to start if its peer port or ZooKeeper would bypass the login. A
+    /// login that follows only from another protocol's port, or despite `insecure`, stops no
+    /// broker: the way around it gets a warning, and closing the native port is still a gain.
+    pub fn forbids_login_bypass(&self) -> bool {
+        let tls = self.tls.tls_cert.is_some() && !self.tls.accepts_plaintext_clients();
+        let by_default = (tls || !self.network.insecure) && !is_loopback(&self.network.listen);
+        self.is_standalone() || self.login.login.map_or(by_default, |it| it == LoginMode::Required)
+    }
+
+    /// The line for the start's log, if `login` is not set and a port makes it `required`.
+    pub fn login_notice(&self) -> Option<String> {
+        let (setting, address) = self.login_required_by().filter(|_| !self.is_standalone())?;
+        Some(format!(
+            "native clients, such as the CLI, must log in, because {setting} {address} is \
+             reachable from other machines. Create the first user with `bellwether user add NAME \
+             --tag administrator --zookeeper ENSEMBLE`, or set login = \"off\" to give anonymous \
+             native clients full access"
+        ))
+    }
+
+    /// The setting and address of the first client port beyond loopback, unless `login` is set.
+    fn login_required_by(&self) -> Option<(&'static str, &str)> {
+        if self.login.login.is_some() {
+            return None;
         }
+        let (amqp, http, other, stream) = (&self.amqp, &self.http, &self.protocols, &self.stream);
+        let optional = [
+            ("amqp-listen", &amqp.amqp_listen),
+            ("amqp-plaintext-listen", &amqp.amqp_plaintext_listen),
+            ("http-listen", &http.http_listen),
+            ("http-plaintext-listen", &http.http_plaintext_listen),
+            ("mqtt-listen", &other.mqtt_listen),
+            ("mqtt-plaintext-listen", &other.mqtt_plaintext_listen),
+            ("stomp-listen", &other.stomp_listen),
+            ("stomp-plaintext-listen", &other.stomp_plaintext_listen),
+            ("websocket-listen", &other.websocket_listen),
+            ("websocket-plaintext-listen", &other.websocket_plaintext_listen),
+            ("stream-listen", &stream.stream_listen),
+            ("stream-plaintext-listen", &stream.stream_plaintext_listen),
+        ];
+        let mut ports = vec![("listen", self.network.listen.as_str())];
+        for (setting, list) in optional {
+            let addresses = list.iter().flat_map(|list| list.split(','));
+            ports.extend(addresses.map(|address| (setting, address.trim())));
+        }
+        ports.into_iter().find(|(_, address)| !is_loopback(address))
     }
 }
 
@@ -62,41 +110,65 @@ fn is_loopback(listen: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+    use crate::serve::layers;
 
-    fn network(listen: &str, insecure: bool) -> NetworkSettings {
-        NetworkSettings {
-            listen: listen.to_owned(),
-            advertise: None,
-            peer_listen: "127.0.0.1:0".to_owned(),
-            peer_advertise: None,
-            admin_listen: None,
-            admin_insecure: false,
-            insecure,
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        settings: Settings,
+    }
+
+    fn settings(flags: &str) -> Settings {
+        Line::parse_from(std::iter::once("serve").chain(flags.split_whitespace())).settings
+    }
+
+    #[test]
+    fn any_client_port_beyond_loopback_requires_a_login_unless_it_is_off() {
+        let is_client_port = |key: &String| {
+            key.ends_with("listen") && !["peer-listen", "admin-listen"].contains(&key.as_str())
+        };
+        let keys: Vec<String> = layers::keys().into_iter().filter(is_client_port).collect();
+        assert!(keys.contains(&"mqtt-listen".to_owned()), "{keys:?}");
+        for key in keys {
+            for (flags, required) in [
+                ("127.0.0.1:1", false),
+                ("[::1]:1", false),
+                ("127.0.0.1:1 --login required", true),
+                ("0.0.0.0:1", true),
+                ("192.0.2.7:1 --insecure", true),
+                ("192.0.2.7:1 --login off", false),
+            ] {
+                let line = format!("--{key} {flags}");
+                assert_eq!(settings(&line).is_login_required(), required, "{line}");
+            }
         }
-    }
-
-    fn required(login: Option<LoginMode>, listen: &str, insecure: bool) -> bool {
-        LoginSettings { login, plaintext_backups: false }
-            .is_required(&network(listen, insecure), false)
-    }
-
-    #[test]
-    fn login_is_required_on_non_loopback_addresses_unless_overridden() {
-        assert!(!required(None, "127.0.0.1:7400", false));
-        assert!(!required(None, "[::1]:7400", false));
-        assert!(required(None, "192.0.2.7:7400", false));
-        assert!(required(None, "0.0.0.0:7400", false));
-        assert!(required(None, "no-such-host.invalid:7400", false), "unknown is not loopback");
-        assert!(!required(None, "0.0.0.0:7400", true));
-        assert!(required(Some(LoginMode::Required), "127.0.0.1:7400", true));
-        assert!(!required(Some(LoginMode::Off), "127.0.0.1:7400", false));
+        assert!(settings("--amqp-listen 127.0.0.1:1,192.0.2.7:1").is_login_required());
+        assert!(settings("--listen no-port").is_login_required(), "unknown is not loopback");
+        assert!(!settings("--peer-listen 0.0.0.0:1 --admin-listen 0.0.0.0:2").is_login_required());
     }
 
     #[test]
-    fn the_insecure_flag_alone_does_not_disable_login_on_a_tls_port() {
-        let login = LoginSettings { login: None, plaintext_backups: false };
-        assert!(login.is_required(&network("0.0.0.0:7400", true), true));
-        assert!(!login.is_required(&network("127.0.0.1:7400", true), true));
+    fn the_notice_names_the_port_and_both_ways_out() {
+        let notice = settings("--mqtt-listen 0.0.0.0:1883").login_notice().unwrap();
+        for part in ["mqtt-listen 0.0.0.0:1883", "user add", "login = \"off\""] {
+            assert!(notice.contains(part), "{notice}");
+        }
+        assert_eq!(settings("--mqtt-listen 0.0.0.0:1883 --login required").login_notice(), None);
+    }
+
+    #[test]
+    fn a_login_that_other_ports_or_an_insecure_one_imply_stops_no_broker() {
+        for (flags, forbids) in [
+            ("--amqp-listen 0.0.0.0:1", false),
+            ("--listen 0.0.0.0:1 --insecure", false),
+            ("--listen 0.0.0.0:1 --insecure --tls-cert c --tls-key k", true),
+            ("--listen 0.0.0.0:1", true),
+            ("--login required --insecure", true),
+        ] {
+            assert_eq!(settings(flags).forbids_login_bypass(), forbids, "{flags}");
+        }
     }
 }

@@ -223,8 +223,9 @@ pub struct NetworkSettings {
     pub admin_insecure: bool,
     /// Allow non-loopback client and peer ports without TLS or client authentication
     ///
-    /// Anyone who can reach those ports can read and write everything. If clients use TLS or must
-    /// log in, this does not cover the peer port, which then needs TLS too.
+    /// Anyone who can reach such a peer port can read and write everything. Native clients must still
+    /// log in unless `login` is `off`. If clients use TLS or `login` is set to `required`, this does
+    /// not cover the peer port, which then needs TLS too.
     #[arg(long, env = "BELLWETHER_INSECURE", value_name = "BOOL", default_value = "false",
           default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
     pub insecure: bool,
@@ -452,13 +453,6 @@ impl Settings {
     /// Whether the broker is standalone, once `standalone::resolve` has consulted the data directory.
     pub fn is_standalone(&self) -> bool {
         self.startup.standalone == Some(true)
-    }
-
-    /// Whether anonymous clients are refused. During a TLS rollout, `tls = "accept"` together with
-    /// `insecure` keeps login optional for clients that did not need it before.
-    pub fn is_login_required(&self) -> bool {
-        let tls = self.tls.tls_cert.is_some() && !self.tls.accepts_plaintext_clients();
-        self.is_standalone() || self.login.is_required(&self.network, tls)
     }
 
     /// Whether clients must log in although the operator has explicitly left ZooKeeper
