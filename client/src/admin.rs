@@ -20,11 +20,12 @@ pub use bellwether_protocol::client::{
     CursorSummary, Drain, DryRun, ElectionReport, ExchangeDetails, ExchangeSummary, FollowerHealth,
     Grant, HealthReport, InvalidBasis, LiveBroker, MoveDetail, MoveKind, MoveProgress,
     MovedMessage, Parameter, Permissions, Placement, PlacementChange, PlannedMove, Policy,
-    PolicyDetails, PolicyOptions, Put, PutOutcome, QueueCondition, QuotaKind, QuotaUsage, Recover,
-    ReplicaDetail, ReplicaRole, ReplicaStatus, Resigned, RetainedMessage, SalvageReport,
-    ScheduledMessage, ScheduledPage, SessionSummary, StoppedReplica, StreamReport, Stuck,
-    StuckQueues, TaintCleared, TaintNote, TopicPage, TopicPermission, TopicQuery, TopicTotals,
-    TopologyQuery, UserSummary, UserTag, VirtualHostOptions, VirtualHostSummary, limit, tag,
+    PolicyBatch, PolicyDetails, PolicyOptions, Put, PutOutcome, QueueCondition, QuotaKind,
+    QuotaUsage, Recover, ReplicaDetail, ReplicaRole, ReplicaStatus, Resigned, RetainedMessage,
+    SalvageReport, ScheduledMessage, ScheduledPage, SessionSummary, StoppedReplica, StreamReport,
+    Stuck, StuckQueues, TaintCleared, TaintNote, TopicPage, TopicPermission, TopicQuery,
+    TopicTotals, TopologyQuery, UserSummary, UserTag, VirtualHostOptions, VirtualHostSummary,
+    limit, tag,
 };
 pub use bellwether_protocol::error::BrokerAddress;
 pub use bellwether_protocol::error::ErrorBody;
@@ -36,6 +37,8 @@ pub use bellwether_protocol::ids::{ConsumerHandle, OffsetRange};
 pub use bellwether_protocol::names::{CursorName, ParameterName, PolicyName, UserName};
 pub use bellwether_protocol::scram::{Credentials, InvalidPassword, Password};
 pub use bellwether_protocol::scram::{SaltedPassword, ScramError};
-pub use bellwether_protocol::secret::{HashAlgorithm, InvalidSecret, PasswordHash, Secret};
+pub use bellwether_protocol::secret::{
+    HashAlgorithm, InvalidSecret, OldPassword, PasswordHash, Secret,
+};
 #[doc(no_inline)]
 pub use uuid::Uuid;

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use rand::Rng;
 
+use crate::config::Config;
+
 /// The first delay.
 const INITIAL_DELAY: Duration = Duration::from_millis(10);
 
@@ -46,18 +48,23 @@ impl Backoff {
 /// many.
 const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Retries the login of a running producer, consumer or reader. It has worked before, so a refusal
-/// may come from a directory's outage or a password that is being replaced.
+/// Retries the token or certificate of a running producer, consumer or reader. It has worked
+/// before, so a refusal may pass. The connection pool retries a password itself.
 #[derive(Debug, Default)]
 pub(crate) struct LoginRetries {
     refused_since: Option<Instant>,
 }
 
 impl LoginRetries {
-    /// The pause before the next attempt. `None` if `error` is no refused login, or if logins have
+    /// The pause before the next attempt. `None` if `error` is no such refusal, or if logins have
     /// been refused for `deadline`.
-    pub(crate) fn delay(&mut self, error: &ErrorBody, deadline: Duration) -> Option<Duration> {
-        if error.code != ErrorCode::LoginRefused {
+    pub(crate) fn delay(
+        &mut self,
+        error: &ErrorBody,
+        config: &Config,
+        deadline: Duration,
+    ) -> Option<Duration> {
+        if error.code != ErrorCode::LoginRefused || config.has_password() {
             return None;
         }
         let refused_for = self.refused_since.get_or_insert_with(Instant::now).elapsed();

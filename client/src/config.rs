@@ -34,6 +34,10 @@ pub(crate) struct Config {
 }
 
 impl Config {
+    pub(crate) fn has_password(&self) -> bool {
+        matches!(self.login, Some(Login::Password(_)))
+    }
+
     /// The address at which this client reaches a broker that advertises `broker`.
     pub(crate) fn address_of(&self, broker: &BrokerAddress) -> BrokerAddress {
         match self.dialer {

@@ -1,11 +1,13 @@
-//! Client credentials and the SCRAM key cache. The key is derived once for all connections, on a
+//! Client credentials, the password file and the SCRAM key cache. The key is derived once for all connections, on a
 //! blocking thread.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bellwether_protocol::client::LoginData;
 use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::{Password, SaltedPassword};
+use parking_lot::Mutex;
 
 use crate::token::TokenLogin;
 
@@ -20,21 +22,30 @@ pub(crate) enum Login {
     Token(TokenLogin),
 }
 
-/// A user and a password. Clones share the derived key.
+/// A user and a password. Clones share the password and the derived key.
 #[derive(Clone, Debug)]
 pub(crate) struct PasswordLogin {
     user: UserName,
+    current: Arc<Mutex<Current>>,
+    /// Where the password is read again for each login.
+    file: Option<PathBuf>,
+    derived: KeyCache,
+}
+
+/// The last password that was given or read.
+#[derive(Debug)]
+struct Current {
     password: Password,
     /// The message for SASL PLAIN, if the application allows that mechanism.
     plain: Option<LoginData>,
-    derived: KeyCache,
 }
 
 pub(crate) type KeyCache = Arc<tokio::sync::Mutex<Option<Derived>>>;
 
-/// The key cached for the last salt. A user's salt changes only with the password.
+/// The key cached for the last password and salt.
 #[derive(Debug)]
 pub(crate) struct Derived {
+    password: Password,
     salt: Vec<u8>,
     iterations: u32,
     salted: SaltedPassword,
@@ -42,24 +53,53 @@ pub(crate) struct Derived {
 
 impl PasswordLogin {
     pub(crate) fn new(user: UserName, password: Password) -> PasswordLogin {
-        PasswordLogin { user, password, plain: None, derived: Arc::default() }
+        let current = Arc::new(Mutex::new(Current { password, plain: None }));
+        PasswordLogin { user, current, file: None, derived: Arc::default() }
     }
 
-    /// Shares the key with other logins, which must have the same password.
+    /// Shares the key with other logins.
     pub(crate) fn with_cache(self, derived: KeyCache) -> PasswordLogin {
         PasswordLogin { derived, ..self }
     }
 
+    pub(crate) fn with_file(self, file: Option<PathBuf>) -> PasswordLogin {
+        PasswordLogin { file, ..self }
+    }
+
     /// Allows PLAIN. A RabbitMQ hash is of the password as it was `typed`, not of its normalized
     /// form.
-    pub(crate) fn with_plain(mut self, typed: &str) -> PasswordLogin {
-        self.plain = Some(format!("\0{}\0{typed}", self.user.as_str()).into());
+    pub(crate) fn with_plain(self, typed: &str) -> PasswordLogin {
+        self.current.lock().plain = Some(self.plain_message(typed));
         self
+    }
+
+    /// Takes the password from the file, if there is one. The last password stays if the file has
+    /// none, as while it is being rewritten.
+    pub(crate) async fn read_file(&self) {
+        let Some(file) = self.file.clone() else { return };
+        let read = tokio::task::spawn_blocking(move || read_password(&file)).await;
+        match read.unwrap_or_else(|error| Err(error.to_string())) {
+            Ok(Some((password, typed))) => {
+                let mut current = self.current.lock();
+                current.password = password;
+                if current.plain.is_some() {
+                    current.plain = Some(self.plain_message(&typed));
+                }
+            }
+            Ok(None) => {}
+            Err(reason) => {
+                tracing::debug!(reason, "no password in the password file; using the last one");
+            }
+        }
+    }
+
+    fn plain_message(&self, typed: &str) -> LoginData {
+        format!("\0{}\0{typed}", self.user.as_str()).into()
     }
 
     /// The PLAIN message, if it may be sent on a connection that is `secured` by TLS or loopback.
     pub(crate) fn plain(&self, secured: bool) -> Option<LoginData> {
-        self.plain.clone().filter(|_| secured)
+        self.current.lock().plain.clone().filter(|_| secured)
     }
 
     pub(crate) fn user(&self) -> &UserName {
@@ -75,19 +115,33 @@ impl PasswordLogin {
         iterations: u32,
     ) -> Result<SaltedPassword, String> {
         let mut derived = Arc::clone(&self.derived).lock_owned().await;
+        let password = self.current.lock().password.clone();
         if let Some(known) = derived.as_ref()
+            && known.password == password
             && (known.salt.as_slice(), known.iterations) == (salt, iterations)
         {
             return Ok(known.salted.clone());
         }
-        let (password, salt) = (self.password.clone(), salt.to_vec());
+        let salt = salt.to_vec();
         let deriving = tokio::task::spawn_blocking(move || {
             let salted = password.salted(&salt, iterations).map_err(|error| error.to_string())?;
-            *derived = Some(Derived { salt, iterations, salted: salted.clone() });
+            *derived = Some(Derived { password, salt, iterations, salted: salted.clone() });
             Ok(salted)
         });
         deriving.await.map_err(|error| format!("the key could not be derived: {error}"))?
     }
+}
+
+/// The password in the first line of `file`, normalized and as it was typed. `None` unless the file
+/// is a regular one: opening a pipe again would block, or take somebody else's input.
+fn read_password(file: &Path) -> Result<Option<(Password, String)>, String> {
+    if !std::fs::metadata(file).map_err(|error| error.to_string())?.is_file() {
+        return Ok(None);
+    }
+    let text = bellwether_text::read_file(file).map_err(|error| error.to_string())?;
+    let typed = text.split(['\r', '\n']).next().unwrap_or_default();
+    let password = Password::new(typed).map_err(|error| error.to_string())?;
+    Ok(Some((password, typed.to_owned())))
 }
 
 #[cfg(test)]
@@ -103,6 +157,32 @@ mod tests {
         let login = login.with_plain("b");
         assert_eq!(login.plain(false), None);
         assert_eq!(login.plain(true), Some("\0a\0b".to_owned().into()));
+    }
+
+    #[tokio::test]
+    async fn the_last_password_stays_unless_a_regular_file_has_another() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("password");
+        let login = PasswordLogin::new(UserName::new("a").unwrap(), Password::new("b").unwrap());
+        let login = login.with_plain("b").with_file(Some(file.clone()));
+        let expect = async |typed: &str| {
+            login.read_file().await;
+            assert_eq!(login.plain(true), Some(format!("\0a\0{typed}").into()));
+            let salted = Password::new(typed).unwrap().salted(b"one salt", 4096).unwrap();
+            assert_eq!(login.salted(b"one salt", 4096).await, Ok(salted));
+        };
+        expect("b").await;
+        std::fs::write(&file, "new\r\nmore").unwrap();
+        expect("new").await;
+        std::fs::write(&file, "").unwrap();
+        expect("new").await;
+        std::fs::remove_file(&file).unwrap();
+        expect("new").await;
+        #[cfg(unix)]
+        {
+            assert!(std::process::Command::new("mkfifo").arg(&file).status().unwrap().success());
+            expect("new").await;
+        }
     }
 
     #[tokio::test]

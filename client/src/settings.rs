@@ -227,7 +227,13 @@ impl Settings {
 
     fn add_login(&self, builder: ClientBuilder) -> Result<ClientBuilder, ConnectError> {
         match (self.get("user"), self.get("token-file"), self.is_on("external")?) {
-            (Some(user), None, false) => Ok(builder.login(user, self.password()?)),
+            (Some(user), None, false) => {
+                let builder = builder.login(user, self.password()?);
+                Ok(match self.get("password-file") {
+                    Some(file) => builder.reread_password(file),
+                    None => builder,
+                })
+            }
             (None, Some(file), false) => {
                 let file = file.to_owned();
                 Ok(builder.token_from(move || std::future::ready(first_line(&file))))

@@ -1,11 +1,15 @@
 //! User management: accounts, passwords, tags and permissions.
 
-use bellwether_protocol::client::{Account, Permissions, Request, Response, UserSummary, UserTag};
+use std::time::Duration;
+
+use bellwether_protocol::client::{
+    Account, AccountUpdate, Permissions, Put, Request, Response, UserSummary, UserTag,
+};
 use bellwether_protocol::names::{UserName, VirtualHost};
-use bellwether_protocol::scram::{Credentials, Password};
+use bellwether_protocol::scram::{Credentials, Password, RANDOM_BYTES};
 
 use crate::client::Client;
-use crate::error::{CallError, QueryError, UserError, unexpected};
+use crate::error::{CallError, ManageError, QueryError, UserError, unexpected};
 
 /// # Administration: users
 impl Client {
@@ -20,7 +24,7 @@ impl Client {
         password: &Password,
         tags: Vec<UserTag>,
     ) -> Result<(), UserError> {
-        let (user, credentials) = (user.clone(), derive(password).await?);
+        let (user, credentials) = (user.clone(), derive(password, rand::random()).await?);
         self.done(Request::AddUser { user, credentials, tags }).await
     }
 
@@ -33,8 +37,29 @@ impl Client {
         user: &UserName,
         password: &Password,
     ) -> Result<(), UserError> {
-        let (user, credentials) = (user.clone(), derive(password).await?);
+        let (user, credentials) = (user.clone(), derive(password, rand::random()).await?);
         self.done(Request::SetPassword { user, credentials }).await
+    }
+
+    /// Changes a user's password, and keeps the current one valid for `keep_old`. The connections
+    /// that still use the old password then close. A password that was kept earlier ends at once,
+    /// unless `password` is the current one: that only sets the time that is left.
+    ///
+    /// # Errors
+    /// Returns [`ManageError`]. Brokers refuse this until their upgrade is finalized.
+    pub async fn rotate_password(
+        &self,
+        user: &UserName,
+        password: &Password,
+        keep_old: Duration,
+    ) -> Result<(), ManageError> {
+        // A SCRAM challenge names one salt, so both passwords need the same.
+        let salt = self.account(user, false).await?.and_then(|account| account.salt);
+        let salt = salt.and_then(|salt| salt[..].try_into().ok()).unwrap_or_else(rand::random);
+        let mut update = AccountUpdate::new(user.clone());
+        update.secret = Some(derive(password, salt).await?.into());
+        update.keep_old_ms = Some(u64::try_from(keep_old.as_millis()).unwrap_or(u64::MAX));
+        self.put(Put::Account(update)).await.map(drop)
     }
 
     /// Deletes a user and closes that user's connections. `force` allows deleting the last
@@ -131,11 +156,10 @@ impl Client {
     }
 }
 
-async fn derive(password: &Password) -> Result<Credentials, UserError> {
+async fn derive(password: &Password, salt: [u8; RANDOM_BYTES]) -> Result<Credentials, CallError> {
     let password = password.clone();
-    let derived =
-        tokio::task::spawn_blocking(move || Credentials::derive(&password, rand::random()));
-    derived.await.map_err(|error| CallError::Unknown(error.to_string()).into())
+    let derived = tokio::task::spawn_blocking(move || Credentials::derive(&password, salt));
+    derived.await.map_err(|error| CallError::Unknown(error.to_string()))
 }
 
 fn summary(Account { user, tags, grants, .. }: Account) -> UserSummary {

@@ -232,6 +232,31 @@ impl Secret {
     }
 }
 
+/// The password before a change, which stays valid for a while.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OldPassword {
+    /// Its verifiers. SCRAM keys have the salt of the current password, because a challenge can name
+    /// only one salt.
+    pub secret: Secret,
+    /// When it stops being valid, in milliseconds since the Unix epoch.
+    pub until_ms: u64,
+}
+
+impl OldPassword {
+    /// A password that is valid before `until_ms`.
+    #[must_use]
+    pub fn new(secret: Secret, until_ms: u64) -> OldPassword {
+        OldPassword { secret, until_ms }
+    }
+
+    /// Whether the password is valid at `now_ms`.
+    #[must_use]
+    pub fn is_valid_at(&self, now_ms: u64) -> bool {
+        now_ms < self.until_ms
+    }
+}
+
 impl From<Credentials> for Secret {
     fn from(keys: Credentials) -> Secret {
         Secret::new(Some(keys), None)
@@ -267,6 +292,7 @@ fn import_scram(text: &str) -> Result<Credentials, InvalidSecret> {
 
 wire_enum!(HashAlgorithm "hash algorithm" { Sha256 = 1, Sha512 = 2, Md5 = 3 });
 wire_struct!(Secret { scram, hash });
+wire_struct!(OldPassword { secret, until_ms });
 
 /// `[algorithm, salt and digest]`
 impl Wire for PasswordHash {

@@ -10,8 +10,8 @@ use bellwether_cluster::auth::Rights;
 use bellwether_protocol::client::SalvageReport;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
-    AccountRequest, BacklogRequest, BackupStep, Drain, LeftoversRequest, Put, RecoveryRequest,
-    Request, SessionsRequest, UserTag, limit,
+    AccountRequest, BacklogRequest, BackupStep, Drain, LeftoversRequest, PolicyBatch, Put,
+    RecoveryRequest, Request, SessionsRequest, UserTag, limit,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::OffsetRange;
@@ -158,6 +158,7 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         // The relaying broker knows the user, so it audits relayed deletions and purges.
         Request::Relay(_)
         | Request::DeclareExclusive
+        | Request::BrokerStop { .. }
         | Request::DeclareEphemeral { .. }
         | Request::DeleteEphemeral { .. }
         | Request::ListPolicies
@@ -310,6 +311,8 @@ fn put_event(put: &Put) -> AuditEvent {
             let parts = [
                 Some(update.user.to_string()),
                 update.secret.as_ref().map(|_| "password".to_owned()),
+                update.keep_old_ms.map(|ms| format!("old password kept for {ms} ms")),
+                update.old_password.as_ref().map(|_| "old password".to_owned()),
                 update.tags.as_ref().map(|tags| format!("tags {tags:?}")),
                 update.loopback_only.map(|only| format!("loopback only {only}")),
                 (update.set_topics.len() + update.clear_topics.len() > 0)
@@ -332,8 +335,25 @@ fn put_event(put: &Put) -> AuditEvent {
                 format!("{} for {:?}: {:?}", policy.name, policy.pattern, policy.options),
             )
         }
+        Put::Policies(batch) => match &batch.staged_for {
+            Some(queues) => ("stage policies", format!("for {} queues", queues.len())),
+            None => ("set policies", policies_text(batch)),
+        },
     };
     AuditEvent { what, with }
+}
+
+fn policies_text(batch: &PolicyBatch) -> String {
+    /// A broker refuses a batch with more.
+    const ENTRIES_MAX: usize = 200;
+    let policies = batch.policies.iter().map(|details| {
+        let policy = &details.policy;
+        format!("{} for {:?}: {:?}", policy.name, policy.pattern, policy.options)
+    });
+    let of_operator = batch.operator_policies.iter();
+    let of_operator = of_operator.map(|(name, value)| format!("operator_policy {name}: {value}"));
+    let entries = policies.chain(of_operator).take(ENTRIES_MAX).map(|text| format!("{text:.1000}"));
+    entries.collect::<Vec<_>>().join("; ")
 }
 
 impl AuditEvent {

@@ -108,10 +108,15 @@ impl Gateway for BrokerGateway {
     async fn login(&self, user: &str, password: &str, peer: Peer) -> Result<Identity, LoginError> {
         let logged_in = self.broker.log_in(user, password, http_peer(peer)).await;
         let (name, user) = logged_in.map_err(login_error)?;
-        Ok(match user.as_ref().and_then(OutsideCaller::of) {
-            Some(caller) => self.outside_identity(caller),
-            None => identity(name, user.as_deref()),
-        })
+        if let Some(caller) = user.as_ref().and_then(OutsideCaller::of) {
+            return Ok(self.outside_identity(caller));
+        }
+        let mut identity = identity(name, user.as_deref());
+        if let Some(user) = &user {
+            let id = self.broker.credentials_id(user, password).await;
+            identity.credentials_id = id.map_err(login_error)?;
+        }
+        Ok(identity)
     }
 
     async fn refresh(&self, earlier: &Identity, peer: Peer) -> Result<Identity, LoginError> {
@@ -121,7 +126,9 @@ impl Gateway for BrokerGateway {
         }
         let id = credentials_id(earlier);
         let user = self.broker.resume(&earlier.name, id.as_ref(), http_peer(peer));
-        Ok(identity(earlier.name.clone(), user.map_err(login_error)?.as_deref()))
+        let now = identity(earlier.name.clone(), user.map_err(login_error)?.as_deref());
+        // A session that began with a password that is now the old one must end with it.
+        Ok(Identity { credentials_id: earlier.credentials_id, ..now })
     }
 
     async fn connect(

@@ -3,6 +3,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,7 +57,12 @@ pub struct ClientBuilder {
 #[derive(Clone)]
 enum LoginMethod {
     /// The clones of a builder derive the key once.
-    Password(String, String, KeyCache),
+    Password {
+        user: String,
+        password: String,
+        file: Option<PathBuf>,
+        cache: KeyCache,
+    },
     Certificate,
     Token(String),
     TokenFrom(Callback),
@@ -80,7 +86,7 @@ impl LoginMethod {
     /// The user name for debug output, without the password.
     fn display_name(&self) -> &str {
         match self {
-            LoginMethod::Password(user, ..) => user,
+            LoginMethod::Password { user, .. } => user,
             LoginMethod::Certificate => "(from the certificate)",
             LoginMethod::Token(_) | LoginMethod::TokenFrom(_) => "(from the token)",
         }
@@ -143,7 +149,22 @@ impl ClientBuilder {
     /// it holds the user's credentials. Default: no login.
     #[must_use]
     pub fn login(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
-        self.login = Some(LoginMethod::Password(user.into(), password.into(), KeyCache::default()));
+        let (user, password) = (user.into(), password.into());
+        self.login =
+            Some(LoginMethod::Password { user, password, file: None, cache: KeyCache::default() });
+        self
+    }
+
+    /// Reads the password of the preceding [`ClientBuilder::login`] from the first line of `path`
+    /// before each login, so that a running client follows a change of the password. If the file is
+    /// missing, empty or a pipe, the client keeps the last password.
+    #[must_use]
+    pub fn reread_password(mut self, path: impl Into<PathBuf>) -> Self {
+        if let Some(LoginMethod::Password { file, .. }) = &mut self.login {
+            let path = path.into();
+            // The program may change its working directory later.
+            *file = Some(std::path::absolute(&path).unwrap_or(path));
+        }
         self
     }
 
@@ -224,8 +245,9 @@ impl ClientBuilder {
 
     async fn into_config(self) -> Result<Config, ConnectError> {
         let login = match self.login {
-            Some(LoginMethod::Password(user, password, cache)) => {
+            Some(LoginMethod::Password { user, password, file, cache }) => {
                 let login = PasswordLogin::new(UserName::new(user)?, Password::new(&password)?)
+                    .with_file(file)
                     .with_cache(cache);
                 let login = if self.sends_password { login.with_plain(&password) } else { login };
                 Some(Login::Password(login))

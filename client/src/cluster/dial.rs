@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use bellwether_protocol::error::ErrorCode;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use tokio::task::AbortHandle;
@@ -40,6 +41,9 @@ impl Cluster {
 
     /// Joins or starts an attempt, even if `address` has a connection.
     pub(super) fn dial_anew(&self, address: &str) -> Shared<BoxFuture<'static, DialResult>> {
+        if let Some(refusal) = self.refusals.lock().recent(address, Instant::now()) {
+            return std::future::ready(Err(Arc::new(refusal))).boxed().shared();
+        }
         let mut dialing = self.dialing.lock();
         dialing.0.retain(|_, attempt| !attempt.task.is_finished());
         if let Some(attempt) = dialing.0.get(address) {
@@ -74,11 +78,21 @@ impl Cluster {
         connected: Result<Arc<Link>, ConnectFailure>,
     ) -> DialResult {
         match connected {
-            Ok(link) => Ok(self.register_link(link)),
+            Ok(link) => {
+                self.refusals.lock().record_login();
+                Ok(self.register_link(link))
+            }
             Err(failure) => {
                 tracing::debug!(broker.address = address, %failure, "could not connect");
                 self.addresses.lock().suspect(address, Instant::now());
-                Err(Arc::new(failure))
+                Err(Arc::new(match failure {
+                    ConnectFailure::Refused { error, .. }
+                        if error.code == ErrorCode::LoginRefused && self.config.has_password() =>
+                    {
+                        self.refusals.lock().record(address, error, Instant::now())
+                    }
+                    other => other,
+                }))
             }
         }
     }

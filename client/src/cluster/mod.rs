@@ -4,6 +4,7 @@
 mod addresses;
 mod dial;
 mod endpoints;
+mod refusals;
 mod request;
 
 use std::collections::HashMap;
@@ -29,6 +30,7 @@ use crate::monitor::ConnectionState;
 use addresses::Addresses;
 use dial::{DialResult, PendingDials, unreached};
 use endpoints::Endpoints;
+use refusals::Refusals;
 
 /// How long a connection attempt runs before the next broker is tried in parallel. A frozen process
 /// accepts connections and never responds, so waiting for it would delay failover.
@@ -46,6 +48,7 @@ pub(crate) struct Cluster {
     addresses: Mutex<Addresses>,
     links: Mutex<HashMap<BrokerId, Arc<Link>>>,
     dialing: Mutex<PendingDials>,
+    refusals: Mutex<Refusals>,
     endpoints: Mutex<Endpoints>,
     reconnecting: Mutex<Option<JoinHandle<()>>>,
     /// The dropped readers that are still storing their acknowledgements.
@@ -67,6 +70,7 @@ impl Cluster {
             addresses: Mutex::new(Addresses::new(given)),
             links: Mutex::default(),
             dialing: Mutex::default(),
+            refusals: Mutex::default(),
             endpoints: Mutex::default(),
             reconnecting: Mutex::default(),
             leaving_readers,

@@ -125,7 +125,8 @@ impl Driver {
                 self.pause(MISSING_QUEUE_RETRY_DELAY).await;
             }
             Err(CallError::Refused(error)) => {
-                match self.logins.delay(&error, self.cluster.config.deadline) {
+                let config = &self.cluster.config;
+                match self.logins.delay(&error, config, config.deadline) {
                     Some(delay) => self.pause(delay).await,
                     None => self.inbox.end(CallError::Refused(error).into()),
                 }

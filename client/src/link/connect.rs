@@ -85,6 +85,9 @@ async fn open(
     config: &Config,
     closing: &CancellationToken,
 ) -> Result<Arc<Link>, ConnectFailure> {
+    if let Some(Login::Password(login)) = &config.login {
+        login.read_file().await;
+    }
     let Some(tls) = &config.tls else {
         let peer = stream.peer_addr().map_err(|error| failed(address, error))?;
         let plain = plain_login(config, peer.ip().to_canonical().is_loopback());

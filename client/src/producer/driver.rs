@@ -188,7 +188,8 @@ impl Driver {
                     }
                     CallError::Refused(error) => {
                         let deadline = self.deadline.max(self.cluster.config.deadline);
-                        let Some(delay) = logins.delay(&error, deadline) else {
+                        let Some(delay) = logins.delay(&error, &self.cluster.config, deadline)
+                        else {
                             self.sit_out(&error).await;
                             at = Target::Anywhere;
                             continue;

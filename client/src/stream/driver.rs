@@ -74,7 +74,8 @@ impl Driver {
                     tokio::time::sleep(MISSING_STREAM_RETRY_DELAY).await;
                 }
                 Err(CallError::Refused(error)) => {
-                    match logins.delay(&error, self.cluster.config.deadline) {
+                    let config = &self.cluster.config;
+                    match logins.delay(&error, config, config.deadline) {
                         Some(delay) => tokio::time::sleep(delay).await,
                         None => return CallError::Refused(error).into(),
                     }

@@ -10,6 +10,7 @@ use bellwether_protocol::names::{NAME_BYTES_MAX, UserName, VirtualHost};
 use bellwether_protocol::scram::Credentials;
 use bellwether_protocol::secret::PasswordHash;
 
+use super::old_password;
 use super::{InvalidPattern, PATTERN_BYTES_MAX, Pattern, UserRecord};
 use crate::coordinator::{Conflict, Coordinator, Document, ReadError, Write, WriteError};
 use crate::paths;
@@ -38,6 +39,16 @@ pub enum UserChange {
         tags: BTreeSet<UserTag>,
     },
     SetPassword(Credentials),
+    /// Sets a password, and keeps the current one valid before `until_ms`. The current password
+    /// itself only moves the end of the one that is already kept.
+    RotatePassword {
+        keys: Credentials,
+        until_ms: u64,
+    },
+    /// Removes the old password if it has expired at `now_ms`.
+    ExpireOldPassword {
+        now_ms: u64,
+    },
     /// Replaces all tags.
     SetTags(BTreeSet<UserTag>),
     Delete,
@@ -103,12 +114,15 @@ impl UserChange {
                 if update.set_topics.len().max(update.clear_topics.len()) > TOPICS_MAX {
                     return Err(too_many_topics());
                 }
+                old_password::check_restored(update)?;
                 update.set_topics.iter().try_for_each(check_topic)?;
                 update.limits.iter().try_for_each(check_limit)?;
                 check_tags(update.tags.as_deref().unwrap_or_default()).map_err(UserError::Invalid)
             }
             UserChange::Add { .. }
             | UserChange::SetPassword(_)
+            | UserChange::RotatePassword { .. }
+            | UserChange::ExpireOldPassword { .. }
             | UserChange::AddScramKeys { .. }
             | UserChange::SetPermissions(_, None)
             | UserChange::ForgetHost(_)
@@ -123,10 +137,12 @@ impl UserChange {
         match self {
             UserChange::Add { credentials: keys, .. }
             | UserChange::SetPassword(keys)
+            | UserChange::RotatePassword { keys, .. }
             | UserChange::AddScramKeys { keys, .. } => Some(keys),
             UserChange::Put(update) => update.secret.as_ref()?.scram.as_ref(),
             UserChange::SetPermissions(..)
             | UserChange::Grant(_)
+            | UserChange::ExpireOldPassword { .. }
             | UserChange::ForgetHost(_)
             | UserChange::SetTags(_)
             | UserChange::Delete => None,
@@ -198,6 +214,9 @@ impl UserChange {
             let is_retry = before.secret.scram.as_ref() == Some(credentials);
             return if is_retry { Ok(None) } else { Err(UserError::Exists(user.clone())) };
         }
+        if let UserChange::RotatePassword { keys, .. } = self {
+            old_password::check_salt(&before, keys)?;
+        }
         let record = self.applied_to(before.clone());
         let bytes = record.to_bytes();
         let grows = bytes.len() > document.bytes.len();
@@ -217,13 +236,22 @@ impl UserChange {
         Ok((record != before).then_some((write, outcome)))
     }
 
-    fn applied_to(&self, mut record: UserRecord) -> UserRecord {
+    pub(super) fn applied_to(&self, mut record: UserRecord) -> UserRecord {
         let names = |tags: &BTreeSet<UserTag>| tags.iter().map(|tag| tag.name().into()).collect();
         match self {
             UserChange::Add { credentials, tags } => {
                 (record.secret, record.tags) = (credentials.clone().into(), names(tags));
             }
-            UserChange::SetPassword(credentials) => record.secret = credentials.clone().into(),
+            UserChange::SetPassword(credentials) => {
+                record.secret = credentials.clone().into();
+                record.old_password = None;
+            }
+            UserChange::RotatePassword { keys, until_ms } => {
+                old_password::rotate(&mut record, keys, *until_ms);
+            }
+            UserChange::ExpireOldPassword { now_ms } => {
+                record.old_password.take_if(|old| !old.is_valid_at(*now_ms));
+            }
             UserChange::SetTags(tags) => record.tags = names(tags),
             UserChange::SetPermissions(host, Some(permissions)) => {
                 record.grants.insert(host.clone(), Grant::new(host.clone(), permissions.clone()));
@@ -253,6 +281,7 @@ fn update_account(record: &mut UserRecord, update: &AccountUpdate) {
     if let Some(secret) = update.secret.as_ref().filter(|new| !new.is_same_password(&record.secret))
     {
         record.secret = secret.clone();
+        record.old_password.clone_from(&update.old_password);
     }
     if let Some(tags) = &update.tags {
         let mut seen = BTreeSet::new();

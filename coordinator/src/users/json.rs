@@ -3,7 +3,7 @@
 //! `mechanism` doubles as the format version. A user that release 0.1.0 can represent is written as
 //! that release writes it. Any other gets [`EXTENDED`], for which 0.1.0 denies the user all access.
 //! It would otherwise ignore restrictions such as `loopback_only`. [`WITH_TOPICS`] does the same for
-//! topic permissions and release 0.1.1.
+//! topic permissions and release 0.1.1. [`WITH_OLD_PASSWORD`] is written only in metadata format 14.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bellwether_protocol::client::{Grant, Permissions, TopicPermission, UserTag};
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bellwether_protocol::scram::{self, Credentials};
-use bellwether_protocol::secret::{HashAlgorithm, PasswordHash, Secret};
+use bellwether_protocol::secret::{HashAlgorithm, OldPassword, PasswordHash, Secret};
 use serde::{Deserialize, Serialize};
 
 use super::UserRecord;
@@ -20,10 +20,31 @@ use crate::records::{UnknownEntryFields, UnknownFields};
 
 const EXTENDED: &str = "extended-1";
 const WITH_TOPICS: &str = "extended-2";
+const WITH_OLD_PASSWORD: &str = "extended-3";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct UserJson {
     mechanism: String,
+    #[serde(flatten)]
+    secret: SecretJson,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    loopback_only: bool,
+    #[serde(default)]
+    tags: Vec<String>,
+    #[serde(default)]
+    permissions: BTreeMap<String, GrantJson>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    topics: Vec<TopicJson>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    limits: BTreeMap<String, u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    old_password: Option<OldPasswordJson>,
+    #[serde(flatten)]
+    unknown: UnknownFields,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SecretJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     salt: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -36,18 +57,13 @@ pub(super) struct UserJson {
     hashing_algorithm: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     password_hash: Option<String>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    loopback_only: bool,
-    #[serde(default)]
-    tags: Vec<String>,
-    #[serde(default)]
-    permissions: BTreeMap<String, GrantJson>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    topics: Vec<TopicJson>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    limits: BTreeMap<String, u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct OldPasswordJson {
     #[serde(flatten)]
-    unknown: UnknownFields,
+    secret: SecretJson,
+    until_ms: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -88,30 +104,29 @@ impl From<&UserRecord> for UserJson {
             let unknown = record.entry_fields.get(grant);
             (host.to_string(), GrantJson { configure, write, read, rabbitmq, unknown })
         });
-        let (keys, hash) = (record.secret.scram.as_ref(), record.secret.hash.as_ref());
         let topics = record.topics.values().cloned().map(|topic| {
             let TopicPermission { virtual_host, exchange, write, read, rabbitmq } = topic;
             let (virtual_host, exchange) = (virtual_host.to_string(), exchange.to_string());
             TopicJson { virtual_host, exchange, write, read, rabbitmq }
         });
         let mechanism = match record.topics.is_empty() {
+            _ if record.old_password.is_some() => WITH_OLD_PASSWORD,
             false => WITH_TOPICS,
             true if record.is_extended() => EXTENDED,
             true => scram::MECHANISM,
         };
         UserJson {
             mechanism: mechanism.to_owned(),
-            salt: keys.map(|keys| STANDARD.encode(&keys.salt)),
-            iterations: keys.map(|keys| keys.iterations),
-            stored_key: keys.map(|keys| STANDARD.encode(keys.stored_key)),
-            server_key: keys.map(|keys| STANDARD.encode(keys.server_key)),
-            hashing_algorithm: hash.map(|hash| hash.algorithm().name().to_owned()),
-            password_hash: hash.map(PasswordHash::to_base64),
+            secret: SecretJson::from(&record.secret),
             loopback_only: record.loopback_only,
             tags: record.tags.clone(),
             permissions: permissions.collect(),
             topics: topics.collect(),
             limits: record.limits.clone(),
+            old_password: record.old_password.as_ref().map(|old| OldPasswordJson {
+                secret: SecretJson::from(&old.secret),
+                until_ms: old.until_ms,
+            }),
             unknown: record.unknown.clone(),
         }
     }
@@ -121,7 +136,11 @@ impl TryFrom<UserJson> for UserRecord {
     type Error = String;
 
     fn try_from(json: UserJson) -> Result<UserRecord, String> {
-        let secret = Secret::new(json.scram_keys()?, json.hash()?);
+        let secret = json.secret.parse()?;
+        let old_password = match &json.old_password {
+            Some(old) => Some(OldPassword::new(old.secret.parse()?, old.until_ms)),
+            None => None,
+        };
         let (mut grants, mut entry_fields) = (BTreeMap::new(), UnknownEntryFields::default());
         for (host, GrantJson { configure, write, read, rabbitmq, unknown }) in json.permissions {
             let host = VirtualHost::new(host).map_err(|error| error.to_string())?;
@@ -146,6 +165,7 @@ impl TryFrom<UserJson> for UserRecord {
         let UserJson { mechanism, loopback_only, tags, limits, unknown, .. } = json;
         let record = UserRecord {
             secret,
+            old_password,
             tags,
             loopback_only,
             grants,
@@ -163,6 +183,10 @@ impl TryFrom<UserJson> for UserRecord {
 fn check_mechanism(mechanism: &str, record: &UserRecord) -> Result<(), String> {
     let is_unknown = |name: &&String| UserTag::ALL.iter().all(|tag| tag.name() != *name);
     match mechanism {
+        WITH_OLD_PASSWORD => Ok(()),
+        WITH_TOPICS | EXTENDED | scram::MECHANISM if record.old_password.is_some() => {
+            Err(format!("an old password needs the mechanism {WITH_OLD_PASSWORD:?}"))
+        }
         WITH_TOPICS => Ok(()),
         EXTENDED | scram::MECHANISM if !record.topics.is_empty() => {
             Err(format!("topic permissions need the mechanism {WITH_TOPICS:?}"))
@@ -177,7 +201,25 @@ fn check_mechanism(mechanism: &str, record: &UserRecord) -> Result<(), String> {
     }
 }
 
-impl UserJson {
+impl From<&Secret> for SecretJson {
+    fn from(secret: &Secret) -> SecretJson {
+        let (keys, hash) = (secret.scram.as_ref(), secret.hash.as_ref());
+        SecretJson {
+            salt: keys.map(|keys| STANDARD.encode(&keys.salt)),
+            iterations: keys.map(|keys| keys.iterations),
+            stored_key: keys.map(|keys| STANDARD.encode(keys.stored_key)),
+            server_key: keys.map(|keys| STANDARD.encode(keys.server_key)),
+            hashing_algorithm: hash.map(|hash| hash.algorithm().name().to_owned()),
+            password_hash: hash.map(PasswordHash::to_base64),
+        }
+    }
+}
+
+impl SecretJson {
+    fn parse(&self) -> Result<Secret, String> {
+        Ok(Secret::new(self.scram_keys()?, self.hash()?))
+    }
+
     fn scram_keys(&self) -> Result<Option<Credentials>, String> {
         let keys = match (&self.salt, self.iterations, &self.stored_key, &self.server_key) {
             (None, None, None, None) => return Ok(None),

@@ -4,6 +4,7 @@
 
 mod change;
 mod json;
+mod old_password;
 mod pattern;
 pub mod rabbitmq_pattern;
 mod record;

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bellwether_protocol::client::{Account, Grant, TopicPermission, UserTag, tag};
 use bellwether_protocol::names::{ExchangeName, UserName, VirtualHost};
-use bellwether_protocol::secret::Secret;
+use bellwether_protocol::secret::{OldPassword, Secret};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,8 @@ use crate::records::{RecordError, UnknownEntryFields, UnknownFields};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserRecord {
     pub secret: Secret,
+    /// The password before `user passwd --keep-old`. Brokers remove it once it has expired.
+    pub old_password: Option<OldPassword>,
     pub tags: Vec<String>,
     /// Whether the user may log in only from the broker's own machine.
     pub loopback_only: bool,
@@ -95,6 +97,7 @@ impl UserRecord {
         account.limits = self.limits.clone().into_iter().collect();
         account.has_password = self.secret != Secret::default();
         account.secret = secret.then(|| self.secret.clone());
+        account.old_password = self.old_password.clone().filter(|_| secret);
         account
     }
 }
@@ -104,6 +107,7 @@ impl From<Account> for UserRecord {
         let grants = account.grants.into_iter().map(|grant| (grant.virtual_host.clone(), grant));
         UserRecord {
             secret: account.secret.unwrap_or_default(),
+            old_password: account.old_password,
             tags: account.tags,
             loopback_only: account.loopback_only,
             grants: grants.collect(),
@@ -248,6 +252,17 @@ mod tests {
         assert_eq!(user.topics.values().next().unwrap().rabbitmq.0, "^eu");
         assert_eq!(user.to_bytes(), STORED.trim_end());
         assert!(UserRecord::parse(STORED.replace("extended-2", "extended-1").as_bytes()).is_err());
+    }
+
+    #[test]
+    fn a_user_with_an_old_password_is_read_and_written_as_in_the_fixture() {
+        const STORED: &str = include_str!("../../fixtures/user-extended-3.json");
+        let user = UserRecord::parse(STORED.as_bytes()).unwrap();
+        let old = user.old_password.as_ref().unwrap();
+        assert!(user.secret.verify_password("crayon") && old.secret.verify_password("pencil"));
+        assert_eq!(old.until_ms, 4_102_444_800_000);
+        assert_eq!(user.to_bytes(), STORED.trim_end());
+        assert!(UserRecord::parse(STORED.replace("extended-3", "extended-2").as_bytes()).is_err());
     }
 
     #[test]

@@ -9,8 +9,8 @@ use super::{
     VirtualHostOptions, VirtualHostSummary,
 };
 use crate::frame::FrameError;
-use crate::names::{ParameterName, UserName, VirtualHost};
-use crate::wire::{Items, put_variant};
+use crate::names::{ParameterName, QueueName, UserName, VirtualHost};
+use crate::wire::{Items, put_variant, wire_struct};
 
 const LIST_PARAMETERS: u8 = 46;
 const PUT_PARAMETER: u8 = 47;
@@ -46,7 +46,30 @@ pub enum Put {
     VirtualHost(VirtualHost, Option<VirtualHostOptions>),
     /// A policy in the connection's virtual host.
     Policy(PolicyDetails),
+    /// Several policies and operator policies in the connection's virtual host, as one change.
+    Policies(PolicyBatch),
 }
+
+/// Policies and operator policies to create or replace together. The others stay.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PolicyBatch {
+    /// The policies.
+    pub policies: Vec<PolicyDetails>,
+    /// The name of each operator policy, and its value as JSON. They require an administrator.
+    pub operator_policies: Vec<(ParameterName, String)>,
+    /// Only stages the batch: it applies to these queues alone, which need not exist yet, and no
+    /// limit drops their messages. The next batch without this field ends that. Requires an
+    /// administrator.
+    pub staged_for: Option<Vec<QueueName>>,
+}
+
+impl PolicyBatch {
+    /// The [ignored option](super::stats::IgnoredOption) of a queue for which a batch is staged.
+    pub const IGNORED_WHILE_STAGED: &str = "limits that drop messages";
+}
+
+wire_struct!(PolicyBatch { policies, operator_policies, staged_for });
 
 /// A request about accounts, virtual hosts or policy details.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,6 +165,12 @@ pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) 
             put_variant(out, GET_ACCOUNT, &[user, secrets]);
         }
         AccountRequest::Put { put, dry_run } => match &**put {
+            // A broker that cannot keep an old password must refuse, and would skip trailing fields.
+            Put::Account(update)
+                if update.keep_old_ms.is_some() || update.old_password.is_some() =>
+            {
+                put_variant(out, PUT, &[dry_run, &6u8, update]);
+            }
             // An account with limits has a variant number of its own.
             Put::Account(update) if !update.limits.is_empty() => {
                 put_variant(out, PUT, &[dry_run, &5u8, update]);
@@ -152,6 +181,7 @@ pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) 
                 put_variant(out, PUT, &[dry_run, &3u8, name, options]);
             }
             Put::Policy(policy) => put_variant(out, PUT, &[dry_run, &4u8, policy]),
+            Put::Policies(batch) => put_variant(out, PUT, &[dry_run, &7u8, batch]),
         },
         AccountRequest::ListVirtualHosts { after } => {
             put_variant(out, LIST_VIRTUAL_HOSTS, &[after]);
@@ -226,10 +256,11 @@ pub(super) fn take_account_request(
 
 fn take_put(items: &mut Items<'_>) -> Result<Put, FrameError> {
     Ok(match items.next("Put.object")? {
-        1 | 5 => Put::Account(items.next("Put.account")?),
+        1 | 5 | 6 => Put::Account(items.next("Put.account")?),
         2 => Put::Grant(items.next("Put.user")?, items.next("Put.grant")?),
         3 => Put::VirtualHost(items.next("Put.virtual_host")?, items.next("Put.options")?),
         4 => Put::Policy(items.next("Put.policy")?),
+        7 => Put::Policies(items.next("Put.policies")?),
         object => return Err(unknown("object to put", object)),
     })
 }

@@ -1,9 +1,11 @@
 //! Accounts, grants, virtual hosts and policies, with everything that RabbitMQ's management API
 //! stores about them.
 
+use bytes::Bytes;
+
 use super::{Permissions, Policy};
 use crate::names::{ExchangeName, UserName, VirtualHost};
-use crate::secret::Secret;
+use crate::secret::{OldPassword, Secret};
 use crate::wire::{wire_enum, wire_struct};
 
 /// The tags that have a meaning. Any other tag is stored and grants nothing.
@@ -68,6 +70,11 @@ pub struct Account {
     pub topics: Vec<TopicPermission>,
     /// The limits, sorted by name. See [`limit`].
     pub limits: Vec<(String, u64)>,
+    /// The previous password, if it is still valid and the verifiers were requested.
+    pub old_password: Option<OldPassword>,
+    /// The SCRAM salt, which every login challenge discloses. Only the answer about one named
+    /// account has it.
+    pub salt: Option<Bytes>,
 }
 
 impl Account {
@@ -84,6 +91,8 @@ impl Account {
             secret: None,
             topics,
             limits: Vec::new(),
+            old_password: None,
+            salt: None,
         }
     }
 
@@ -123,6 +132,11 @@ pub struct AccountUpdate {
     pub clear_topics: Vec<(VirtualHost, ExchangeName)>,
     /// Sets or removes these limits. The others stay as they are.
     pub limits: Vec<limit::Change>,
+    /// Keeps the password that `secret` replaces valid for this many milliseconds. `secret` must be
+    /// SCRAM keys with the account's [salt](Account::salt), and nothing else may change.
+    pub keep_old_ms: Option<u64>,
+    /// From a backup: the password that is valid beside `secret`. Ignored unless `secret` changes.
+    pub old_password: Option<OldPassword>,
 }
 
 impl AccountUpdate {
@@ -140,6 +154,8 @@ impl AccountUpdate {
             set_topics,
             clear_topics,
             limits: Vec::new(),
+            keep_old_ms: None,
+            old_password: None,
         }
     }
 }
@@ -304,9 +320,12 @@ pub enum PutOutcome {
     Unchanged,
 }
 
-wire_struct!(Account { user, tags, loopback_only, grants, has_password, secret; topics, limits });
+wire_struct!(Account {
+    user, tags, loopback_only, grants, has_password, secret; topics, limits, old_password, salt
+});
 wire_struct!(AccountUpdate {
-    user, secret, tags, loopback_only, force, must_exist; set_topics, clear_topics, limits
+    user, secret, tags, loopback_only, force, must_exist;
+    set_topics, clear_topics, limits, keep_old_ms, old_password
 });
 wire_struct!(TopicPermission { virtual_host, exchange, write, read, rabbitmq });
 wire_struct!(Grant { virtual_host, permissions, rabbitmq });

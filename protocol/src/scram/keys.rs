@@ -138,6 +138,18 @@ impl Credentials {
         Credentials { salt, iterations, stored_key, server_key }
     }
 
+    /// Whether these are the credentials of `salted`, compared in constant time.
+    #[must_use]
+    pub fn verify_salted(&self, salted: &SaltedPassword) -> bool {
+        hash(&salted.client_key()).ct_eq(&self.stored_key).into()
+    }
+
+    /// Whether one challenge, and one key derivation, serves both credentials.
+    #[must_use]
+    pub fn shares_salt_with(&self, other: &Credentials) -> bool {
+        self.salt == other.salt && self.iterations == other.iterations
+    }
+
     /// Fake credentials for an unknown user, to prevent user enumeration. The salt is stable and no
     /// password matches. They are indistinguishable from real ones without `secret`.
     #[must_use]

@@ -84,13 +84,25 @@ impl Pending {
     /// # Errors
     /// [`ScramError::WrongProof`] if the password is wrong or the messages were tampered with.
     pub fn finish(&self, client_final: &[u8]) -> Result<String, ScramError> {
+        self.finish_with(&self.credentials, client_final)
+    }
+
+    /// Like [`Pending::finish`], for other credentials with the salt of the challenge.
+    ///
+    /// # Errors
+    /// As for [`Pending::finish`].
+    pub fn finish_with(
+        &self,
+        credentials: &Credentials,
+        client_final: &[u8],
+    ) -> Result<String, ScramError> {
         let client_final = text(client_final)?;
         let (without_proof, proof) =
             client_final.rsplit_once(",p=").ok_or(ScramError::Malformed("the proof is missing"))?;
         let proof = decode_key(proof)?;
         let signed = format!("{},{without_proof}", self.signed);
-        let signature = hmac(&self.credentials.stored_key, signed.as_bytes());
-        let fits = hash(&xor(proof, signature)).ct_eq(&self.credentials.stored_key);
+        let signature = hmac(&credentials.stored_key, signed.as_bytes());
+        let fits = hash(&xor(proof, signature)).ct_eq(&credentials.stored_key);
         // Extensions may appear between the nonce and the proof; the text before them must match
         // exactly.
         let rest = without_proof.strip_prefix(self.without_proof.as_str());
@@ -98,7 +110,7 @@ impl Pending {
         if !bool::from(fits) || !repeats {
             return Err(ScramError::WrongProof);
         }
-        let server_signature = hmac(&self.credentials.server_key, signed.as_bytes());
+        let server_signature = hmac(&credentials.server_key, signed.as_bytes());
         Ok(format!("v={}", encode(&server_signature)))
     }
 }

@@ -20,7 +20,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-pub use access::{Access, ResourceKind, Rights, names_sparkplug_namespace};
+pub use access::{
+    Access, DeliveryGate, GateOwner, ReadCheck, ResourceKind, Rights, names_sparkplug_namespace,
+};
 pub use bellwether_metadata::users::{
     self, Deletions, Outside, OutsideCredentials, User, Users, VerifiedPassword, being_deleted,
 };
@@ -81,6 +83,8 @@ pub struct Login {
     pub outside: Arc<outside::OutsideLogins>,
     throttle: Mutex<Throttle>,
     passwords: PasswordCache,
+    /// Apart from `passwords`, so that the two passwords of a user do not evict each other.
+    old_passwords: PasswordCache,
     /// The passwords of open connections that no longer match.
     withdrawn: PasswordCache,
     rechecking: tokio::sync::Mutex<()>,
@@ -103,6 +107,7 @@ impl Login {
             outside: Arc::default(),
             throttle: Mutex::default(),
             passwords: PasswordCache::new(),
+            old_passwords: PasswordCache::new(),
             withdrawn: PasswordCache::new(),
             rechecking: tokio::sync::Mutex::default(),
             derivations,

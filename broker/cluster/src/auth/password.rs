@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::UserName;
-use bellwether_protocol::scram::{Credentials, Password};
+use bellwether_protocol::scram::{Credentials, Password, SaltedPassword};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::{error, warn};
 
@@ -44,6 +44,13 @@ impl From<PasswordError> for ErrorBody {
     }
 }
 
+/// Which of a user's passwords a client has sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Matched {
+    Current,
+    Old,
+}
+
 /// Records a failed login when dropped, unless `failed` was cleared.
 pub(super) struct Verdict<'a> {
     pub login: &'a Login,
@@ -64,7 +71,8 @@ impl Login {
         let (user, credentials) = users.credentials(name, address);
         let hash = users.for_login(name, address).and_then(|it| it.record.secret.hash.as_ref());
         let hash = hash.map(|hash| hash.to_base64()).unwrap_or_default();
-        let stored = [&credentials.stored_key[..], hash.as_bytes()];
+        let old_id = user.as_ref().and_then(|user| user.old_credentials_id()).unwrap_or_default();
+        let stored = [&credentials.stored_key[..], hash.as_bytes(), &old_id[..]];
         let guess = self.passwords.guess_id(name, &stored, password);
         // A repeat learns nothing, so it neither takes another login's turn nor costs a derivation.
         if self.throttle().is_known_wrong(Instant::now(), address, guess) {
@@ -81,8 +89,9 @@ impl Login {
             // A hash is checked in a microsecond. Deriving a key after a mismatch too keeps the time
             // of a refusal from revealing that the user exists.
             None => {
-                let matches = self.verify_cached(name, credentials, password).await?;
-                let Some(user) = user.filter(|_| matches) else {
+                let old = user.as_deref().and_then(old_keys);
+                let matched = self.verify_cached(name, &credentials, old, password).await?;
+                let Some(user) = user.filter(|_| matched.is_some()) else {
                     verdict.record_wrong(guess);
                     return Err(PasswordError::Refused);
                 };
@@ -92,6 +101,31 @@ impl Login {
         verdict.failed = false;
         self.record_success(address, name);
         Ok(user)
+    }
+
+    /// The id of the credentials that `password` has just matched. A session keeps it in place of the
+    /// password, and so ends when that password does.
+    ///
+    /// # Errors
+    /// The old password has expired since the login.
+    pub async fn credentials_id(
+        &self,
+        user: &User,
+        password: &str,
+    ) -> Result<[u8; 32], PasswordError> {
+        let has_two = user.record.old_password.is_some() && user.outside_login().is_none();
+        let Some(keys) = user.record.secret.scram.as_ref().filter(|_| has_two) else {
+            return Ok(user.credentials_id());
+        };
+        let matched = match matches_old_hash(user, password) {
+            true => Some(Matched::Old),
+            false => self.verify_cached(&user.name, keys, old_keys(user), password).await?,
+        };
+        match matched {
+            Some(Matched::Current) => Ok(user.credentials_id()),
+            Some(Matched::Old) => user.old_credentials_id().ok_or(PasswordError::Refused),
+            None => Err(PasswordError::Refused),
+        }
     }
 
     /// Tells the operator what the client is not told.
@@ -110,43 +144,60 @@ impl Login {
     /// Whether an open connection's password matches the user's new secret. All connections of a
     /// user ask at once, so a mismatch is cached too. This is no guess, so it is not throttled.
     pub(super) async fn recheck_password(&self, user: &User, password: &str) -> bool {
+        if matches_old_hash(user, password) {
+            return true;
+        }
         let secret = &user.record.secret;
         let (None, Some(keys)) = (&secret.hash, &secret.scram) else {
             return secret.verify_password(password);
         };
         let _one_at_a_time = self.rechecking.lock().await;
-        let fingerprint = self.withdrawn.fingerprint(keys, password);
+        let old = old_keys(user);
+        let fingerprint = self.withdrawn.fingerprint_of_both(keys, old, password);
         if self.withdrawn.contains(&user.name, &fingerprint) {
             return false;
         }
-        let verified = self.verify_cached(&user.name, keys.clone(), password).await;
-        if verified == Ok(false) {
+        let verified = self.verify_cached(&user.name, keys, old, password).await;
+        if verified == Ok(None) {
             self.withdrawn.insert(user.name.clone(), fingerprint);
         }
-        verified == Ok(true)
+        matches!(verified, Ok(Some(_)))
     }
 
+    /// Checks `password` against the keys of both passwords, with one derivation at most. Two would
+    /// reveal by their duration that the user exists.
     async fn verify_cached(
         &self,
         name: &UserName,
-        credentials: Credentials,
+        current: &Credentials,
+        old: Option<&Credentials>,
         password: &str,
-    ) -> Result<bool, PasswordError> {
-        let fingerprint = self.passwords.fingerprint(&credentials, password);
-        if self.passwords.contains(name, &fingerprint) {
-            return Ok(true);
+    ) -> Result<Option<Matched>, PasswordError> {
+        let mut candidates = vec![(Matched::Current, &self.passwords, current)];
+        candidates.extend(old.map(|keys| (Matched::Old, &self.old_passwords, keys)));
+        let cached = || {
+            let mut candidates = candidates.iter();
+            let found = candidates
+                .find(|(_, cache, keys)| cache.contains(name, &cache.fingerprint(keys, password)));
+            found.map(|(matched, ..)| *matched)
+        };
+        if let Some(matched) = cached() {
+            return Ok(Some(matched));
         }
-        let Ok(password) = Password::new(password) else { return Ok(false) };
+        let Ok(normalized) = Password::new(password) else { return Ok(None) };
         let permit = self.derivation_permit().await?;
         // When many clients of one user connect at once, the first verifies the password for all.
-        if self.passwords.contains(name, &fingerprint) {
-            return Ok(true);
+        if let Some(matched) = cached() {
+            return Ok(Some(matched));
         }
-        let (matches, _permit) = derive(permit, credentials, password).await?;
-        if matches {
-            self.passwords.insert(name.clone(), fingerprint);
+        let (salted, _permit) = derive(permit, current.clone(), normalized).await?;
+        for (matched, cache, keys) in &candidates {
+            if salted.as_ref().is_some_and(|salted| keys.verify_salted(salted)) {
+                cache.insert(name.clone(), cache.fingerprint(keys, password));
+                return Ok(Some(*matched));
+            }
         }
-        Ok(matches)
+        Ok(None)
     }
 
     async fn derivation_permit(&self) -> Result<OwnedSemaphorePermit, PasswordError> {
@@ -162,6 +213,9 @@ fn verify_hash(
     password: &str,
 ) -> Option<Arc<User>> {
     let user = users.for_login(name, address)?;
+    if matches_old_hash(user, password) {
+        return Some(Arc::clone(user));
+    }
     let secret = &user.record.secret;
     let hash = secret.hash.as_ref().filter(|hash| hash.verify_password(password))?;
     // A password that SCRAM forbids keeps working without keys.
@@ -174,15 +228,26 @@ fn verify_hash(
     Some(Arc::clone(user))
 }
 
+fn matches_old_hash(user: &User, password: &str) -> bool {
+    let hash = user.old_secret().and_then(|old| old.hash.as_ref());
+    hash.is_some_and(|hash| hash.verify_password(password))
+}
+
+fn old_keys(user: &User) -> Option<&Credentials> {
+    user.old_secret()?.scram.as_ref()
+}
+
 /// The blocking task holds the permit. A handshake timeout does not stop the derivation, so an
 /// earlier release would let the next client exceed the limit.
 async fn derive(
     permit: OwnedSemaphorePermit,
     credentials: Credentials,
     password: Password,
-) -> Result<(bool, OwnedSemaphorePermit), PasswordError> {
-    let derived =
-        tokio::task::spawn_blocking(move || (credentials.verify_password(&password), permit));
+) -> Result<(Option<SaltedPassword>, OwnedSemaphorePermit), PasswordError> {
+    let derived = tokio::task::spawn_blocking(move || {
+        // Parameters that are out of bounds match no password.
+        (password.salted(&credentials.salt, credentials.iterations).ok(), permit)
+    });
     derived.await.map_err(|error| {
         error!(%error, "password verification failed to run");
         PasswordError::Unavailable

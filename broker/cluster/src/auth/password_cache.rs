@@ -34,8 +34,19 @@ impl PasswordCache {
     }
 
     pub fn fingerprint(&self, credentials: &Credentials, password: &str) -> Fingerprint {
+        self.fingerprint_of_both(credentials, None, password)
+    }
+
+    /// A fingerprint that also changes with the keys of the user's `old` password.
+    pub fn fingerprint_of_both(
+        &self,
+        current: &Credentials,
+        old: Option<&Credentials>,
+        password: &str,
+    ) -> Fingerprint {
         let mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("HMAC takes any key length");
-        mac.chain_update(credentials.stored_key).chain_update(password).finalize()
+        let old_key = old.map(|keys| keys.stored_key).unwrap_or_default();
+        mac.chain_update(current.stored_key).chain_update(old_key).chain_update(password).finalize()
     }
 
     /// Identifies a guess at `user`'s password. It changes with what is `stored` of the right one.

@@ -13,8 +13,10 @@ pub enum LoginProof {
     /// The client sent this password. Only the password itself can be checked against a new salt.
     Password(Zeroizing<String>),
     Certificate,
-    /// SCRAM or a delegated login, which holds only for the stored secret that it was made with.
-    Secret,
+    /// SCRAM or a delegated login. It holds while the user has the credentials with this id.
+    Secret([u8; 32]),
+    /// No stored user has logged in.
+    Anonymous,
     /// A token or a directory password, which holds until it expires or is withdrawn.
     Outside(LoginWatch),
 }
@@ -44,7 +46,10 @@ impl LoginProof {
     fn watch(&self) -> Option<&LoginWatch> {
         match self {
             LoginProof::Outside(watch) => Some(watch),
-            LoginProof::Password(_) | LoginProof::Certificate | LoginProof::Secret => None,
+            LoginProof::Password(_)
+            | LoginProof::Certificate
+            | LoginProof::Secret(_)
+            | LoginProof::Anonymous => None,
         }
     }
 }
@@ -66,11 +71,9 @@ impl Login {
             (LoginProof::Outside(watch), _) => {
                 return users.apply_to_outside_login(&watch.current()?, address);
             }
-            (_, None) => false,
+            (_, None) | (LoginProof::Anonymous, Some(_)) => false,
             (LoginProof::Certificate, Some(_)) => true,
-            (LoginProof::Secret, Some(user)) => {
-                user.record.secret.is_same_password(&before.record.secret)
-            }
+            (LoginProof::Secret(id), Some(user)) => user.has_credentials(id),
             (LoginProof::Password(password), Some(user)) => {
                 self.recheck_password(user, password).await
             }

@@ -178,6 +178,18 @@ impl Gateway {
         }
     }
 
+    /// The id of the credentials with which `user` has just logged in, for [`Gateway::resume`].
+    ///
+    /// # Errors
+    /// The password has expired since the login.
+    pub async fn credentials_id(
+        &self,
+        user: &User,
+        password: &str,
+    ) -> Result<[u8; 32], LoginError> {
+        Ok(self.login.credentials_id(user, password).await?)
+    }
+
     /// The present record of a user who logged in with [`User::credentials_id`].
     ///
     /// # Errors
@@ -283,7 +295,8 @@ impl Gateway {
             return LoginError::Refused(hint.to_owned());
         }
         // An operator who has not turned logins on may not know that this port needs a user.
-        let why = match self.login.required || self.admits_guest {
+        let expects_default = self.users().is_ok_and(|users| users.expects_default_user(user));
+        let why = match self.login.required || self.admits_guest || !expects_default {
             true => "unknown user or wrong password",
             false => {
                 "unknown user or wrong password. There is no default user: create one with \

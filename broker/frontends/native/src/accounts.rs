@@ -51,8 +51,14 @@ pub(super) async fn execute(
             AccountResponse::Accounts(account_page(&users, after.as_ref(), secrets))
         }
         AccountRequest::GetAccount { user, secrets } => {
-            let user = user.as_ref().or(rights.user_name()).and_then(|name| users.get(name));
-            AccountResponse::Accounts(user.map(|user| user.account(secrets)).into_iter().collect())
+            let found = user.as_ref().or(rights.user_name()).and_then(|name| users.get(name));
+            let account = found.map(|found| {
+                let mut account = found.account(secrets);
+                let keys = found.record.secret.scram.as_ref().filter(|_| user.is_some());
+                account.salt = keys.map(|keys| keys.salt.clone().into());
+                account
+            });
+            AccountResponse::Accounts(account.into_iter().collect())
         }
         AccountRequest::Put { put, dry_run } => {
             AccountResponse::Outcome(execute_put(service, host, *put, dry_run).await?)
@@ -136,14 +142,10 @@ async fn execute_put(
 ) -> Result<PutOutcome, ErrorBody> {
     let declarations = &service.declarations;
     // The retry of a policy's write finds no change, but a broker may still route without it (G29).
-    let affects_routes = matches!(put, Put::Policy(_));
+    let affects_routes = matches!(put, Put::Policy(_) | Put::Policies(_));
+    let caps_sessions = matches!(&put, Put::Policies(it) if !it.operator_policies.is_empty());
     let outcome = match put {
-        Put::Account(update) => {
-            let (user, keep_administrator) = (update.user.clone(), !update.force);
-            declarations
-                .put_user(&user, &UserChange::Put(update), keep_administrator, dry_run)
-                .await?
-        }
+        Put::Account(update) => declarations.put_account(update, dry_run).await?,
         Put::Grant(user, grant) => {
             declarations.put_user(&user, &UserChange::Grant(grant), true, dry_run).await?
         }
@@ -151,9 +153,13 @@ async fn execute_put(
             declarations.put_virtual_host(&name, options.as_ref(), dry_run).await?
         }
         Put::Policy(policy) => declarations.put_policy(host, policy, dry_run).await?,
+        Put::Policies(batch) => declarations.put_policies(host, batch, dry_run).await?,
     };
     if !dry_run && (affects_routes || outcome != PutOutcome::Unchanged) {
         service.topology.propagate().await;
+        if caps_sessions {
+            service.catalog.await_session_limits().await;
+        }
     }
     Ok(outcome)
 }

@@ -213,7 +213,7 @@ pub(super) async fn perform_relay_handshake<S: AsyncRead + AsyncWrite + Unpin>(
         Some(login) => delegated::authenticate(service, login, &hello.virtual_host)
             .await
             .map_err(HandshakeError::Rejected)?,
-        None => (None, LoginProof::Secret, Origin::default()),
+        None => (None, LoginProof::Anonymous, Origin::default()),
     };
     let welcome = BrokerFrame::Welcome(welcome(service, version, None));
     send(socket, &welcome).await.map_err(|_| HandshakeError::Disconnected)?;

@@ -17,7 +17,9 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{UserName, VirtualHost};
-use bellwether_protocol::scram::{self, Asked, Credentials, Password, ScramError, read_plain};
+use bellwether_protocol::scram::{
+    self, Asked, Credentials, Password, Pending, ScramError, read_plain,
+};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
@@ -63,8 +65,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
     async fn log_in(&mut self, hello: &Hello) -> Result<Authenticated, HandshakeError> {
         let Some(start) = &hello.login else {
             return match self.service.login.required {
-                true => Err(login_required("this broker requires a login")),
-                false => Ok(Authenticated { user: None, proof: None, login: LoginProof::Secret }),
+                true => Err(anonymous_refused()),
+                false => {
+                    Ok(Authenticated { user: None, proof: None, login: LoginProof::Anonymous })
+                }
             };
         };
         let users = self.service.catalog.users().map_err(HandshakeError::Rejected)?;
@@ -132,15 +136,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
                 )));
             }
         };
-        match pending.finish(&answer.0) {
-            Ok(proof) if user.is_some() || is_guest => {
-                self.service.login.record_success(self.origin.address, &name);
-                Ok(Authenticated { user, proof: Some(proof.into()), login: LoginProof::Secret })
+        let verified = match &user {
+            Some(user) => verify_proof(&pending, user, &answer.0),
+            None => {
+                let proof = pending.finish(&answer.0).ok().filter(|_| is_guest);
+                proof.map(|proof| (proof, LoginProof::Anonymous))
             }
-            Err(ScramError::Malformed(_) | ScramError::WrongProof) | Ok(_) => {
-                Err(self.record_failure(&name))
-            }
-        }
+        };
+        let Some((proof, login)) = verified else { return Err(self.record_failure(&name)) };
+        self.service.login.record_success(self.origin.address, &name);
+        Ok(Authenticated { user, proof: Some(proof.into()), login })
     }
 
     /// The built-in guest exists only for local clients, and a stored user of its name replaces it.
@@ -242,6 +247,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
     }
 }
 
+/// The server-final message and what the connection keeps, if the client has proved that it knows
+/// the user's current or old password.
+fn verify_proof(pending: &Pending, user: &User, answer: &[u8]) -> Option<(String, LoginProof)> {
+    if let Ok(proof) = pending.finish(answer) {
+        return Some((proof, LoginProof::Secret(user.credentials_id())));
+    }
+    let proof = pending.finish_with(user.old_secret()?.scram.as_ref()?, answer).ok()?;
+    Some((proof, LoginProof::Secret(user.old_credentials_id()?)))
+}
+
 /// The keys of a password that everyone knows, so they need not be slow to derive.
 fn guest_credentials() -> Result<Credentials, ScramError> {
     let password = Password::new(GUEST).expect("a word of five letters is a valid password");
@@ -279,13 +294,27 @@ fn malformed_login(error: ScramError) -> HandshakeError {
     HandshakeError::Rejected(ErrorBody::not_done(ErrorCode::LoginRefused, error.to_string()))
 }
 
-fn login_required(why: &str) -> HandshakeError {
+fn anonymous_refused() -> HandshakeError {
     let text = format!(
-        "{why}; log in with {} (user and password), {PLAIN} (user and password, over TLS) or \
-         {EXTERNAL} (client certificate)",
-        scram::MECHANISM
+        "this broker requires a login; {}. In a cluster, `bellwether user add NAME --tag \
+         administrator --zookeeper ENSEMBLE` creates the first user, or the brokers' setting login \
+         = \"off\" gives anonymous clients full access",
+        mechanisms_hint()
     );
     HandshakeError::Rejected(ErrorBody::not_done(ErrorCode::LoginRequired, text))
+}
+
+fn login_required(why: &str) -> HandshakeError {
+    let text = format!("{why}; {}", mechanisms_hint());
+    HandshakeError::Rejected(ErrorBody::not_done(ErrorCode::LoginRequired, text))
+}
+
+fn mechanisms_hint() -> String {
+    format!(
+        "log in with {} (user and password), {PLAIN} (user and password, over TLS) or {EXTERNAL} \
+         (client certificate)",
+        scram::MECHANISM
+    )
 }
 
 /// The same error for an unknown user and a wrong password.

@@ -41,8 +41,12 @@ impl Secrets {
         } else if *path == paths::login() || path.is_within(&paths::users()) {
             UserRecord::parse(bytes).ok().map(|user| {
                 // A field of a later version may be a secret too.
-                let redacted =
-                    UserRecord { secret: Default::default(), unknown: Default::default(), ..user };
+                let redacted = UserRecord {
+                    secret: Default::default(),
+                    old_password: None,
+                    unknown: Default::default(),
+                    ..user
+                };
                 redacted.to_bytes().to_vec()
             })
         } else {

@@ -7,6 +7,7 @@ mod bind_locks;
 mod binding_ends;
 mod binding_pages;
 pub(super) mod bindings;
+mod blank_names;
 mod cas_batch;
 mod create;
 pub(crate) mod deduplication;
@@ -21,10 +22,12 @@ mod ephemeral;
 mod ephemeral_space;
 pub(super) mod exchanges;
 pub(super) mod groups;
+mod old_passwords;
 pub(super) mod parameters;
 mod pause;
 mod placement;
 pub(super) mod policies;
+mod policy_batch;
 mod queue_limits;
 mod queue_state;
 pub(super) mod queues;
@@ -110,10 +113,12 @@ impl Declarations {
         let writer = Writer::new(catalog.clone());
         let declarations = Declarations { catalog, writer, state };
         let keys = scram_keys::run(declarations.clone(), passwords);
+        let expiries = old_passwords::run(declarations.clone());
         let Declarations { catalog, state, .. } = declarations.clone();
         let run = async move {
             tokio::select! {
                 () = watcher => {}
+                () = expiries => {}
                 () = tombstone_ack::run(&catalog, &state.tombstones) => {}
                 () = keys => {}
                 () = shutdown.cancelled() => {}

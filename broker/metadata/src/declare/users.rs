@@ -6,14 +6,15 @@ use std::sync::Arc;
 use bellwether_coordinator::coordinator::{Coordinator, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::users::{UserChange, UserError, UserRecord};
-use bellwether_protocol::client::PutOutcome;
+use bellwether_protocol::client::{AccountUpdate, PutOutcome};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::{ITERATIONS, RANDOM_BYTES};
 use tokio::time::Instant;
 
 use super::Declarations;
-use super::queues::raced;
+use super::blank_names::check_not_blank;
+use super::queues::{now_ms, raced};
 use super::writes::Decision;
 use crate::cache::refresh::REQUEST_TIMEOUT;
 use crate::users::being_deleted;
@@ -31,6 +32,20 @@ impl Declarations {
         keep_administrator: bool,
     ) -> Result<(), ErrorBody> {
         self.put_user(user, change, keep_administrator, false).await.map(drop)
+    }
+
+    /// Applies a client's update of an account, or in a dry run checks it.
+    ///
+    /// # Errors
+    /// The update is invalid, or the coordinator is unreachable.
+    pub async fn put_account(
+        &self,
+        update: AccountUpdate,
+        dry_run: bool,
+    ) -> Result<PutOutcome, ErrorBody> {
+        let (user, keep_administrator) = (update.user.clone(), !update.force);
+        let change = UserChange::of_update(update, now_ms()).map_err(refused)?;
+        self.put_user(&user, &change, keep_administrator, dry_run).await
     }
 
     /// Like [`Declarations::change_user`], and reports what changed, or in a dry run what would.
@@ -72,6 +87,9 @@ impl Declarations {
                 }
                 Err(error) => return Err(refused(error)),
             };
+            if present.is_none() {
+                check_not_blank("user", user.as_str())?;
+            }
             let events = self.catalog.user_events(user, present.as_ref(), &write);
             let mut writes = vec![write];
             writes.extend(hosts.iter().flat_map(|host| host.checks()));
@@ -106,6 +124,9 @@ impl Declarations {
 
     fn check_user_change(&self, change: &UserChange) -> Result<(), ErrorBody> {
         change.check().map_err(refused)?;
+        if change.keeps_old_password() {
+            self.catalog.require_finalized("keeping an old password")?;
+        }
         if change.scram_keys().is_some_and(|keys| !keys.has_default_parameters()) {
             let text = format!(
                 "a user's key must be derived with {ITERATIONS} iterations and a salt of \
@@ -154,6 +175,8 @@ fn granted_hosts(change: &UserChange) -> BTreeSet<&VirtualHost> {
         UserChange::Put(update) => update.set_topics.iter().map(|one| &one.virtual_host).collect(),
         UserChange::Add { .. }
         | UserChange::SetPassword(_)
+        | UserChange::RotatePassword { .. }
+        | UserChange::ExpireOldPassword { .. }
         | UserChange::SetTags(_)
         | UserChange::Delete
         | UserChange::SetPermissions(_, None)

@@ -25,6 +25,7 @@ fn changes(before: &Users, now: &Users) -> Vec<(UserName, String)> {
             let (before, now) = (&before.record, &now.record);
             let parts = [
                 (!before.secret.is_same_password(&now.secret), "password"),
+                (before.old_password != now.old_password, "old password"),
                 (before.loopback_only != now.loopback_only, "loopback only"),
                 (before.tags != now.tags, "tags"),
                 (before.grants != now.grants, "permissions"),

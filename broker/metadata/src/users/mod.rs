@@ -25,6 +25,7 @@ pub(crate) use self::changes::log_user_changes;
 pub use self::deletions::{Deletions, being_deleted};
 pub use self::outside::{Outside, OutsideCredentials, service_unavailable};
 pub(crate) use self::pattern_cache::PatternCache;
+use crate::declare::queues::now_ms;
 
 /// One user. The `Arc` stays the same until the user changes.
 #[derive(Debug)]
@@ -214,6 +215,7 @@ impl User {
             && other.outside.is_none()
             && self.name == other.name
             && self.record.secret.is_same_password(&other.record.secret)
+            && self.record.old_password == other.record.old_password
             && self.record.loopback_only == other.record.loopback_only
     }
 
@@ -223,14 +225,30 @@ impl User {
     pub fn credentials_id(&self) -> [u8; 32] {
         match self.outside_login() {
             Some(outside) => outside.fingerprint(),
-            None => Sha256::digest(self.record.secret.export().1).into(),
+            None => id_of(&self.record.secret),
         }
     }
 
-    /// Compares hashes of the ids, so that the time taken reveals nothing about the right one.
+    /// The password before `user passwd --keep-old`, while it is valid.
+    #[must_use]
+    pub fn old_secret(&self) -> Option<&Secret> {
+        let old = self.record.old_password.as_ref()?;
+        old.is_valid_at(now_ms()).then_some(&old.secret)
+    }
+
+    /// The [`User::credentials_id`] that the user had with its [old password](User::old_secret).
+    #[must_use]
+    pub fn old_credentials_id(&self) -> Option<[u8; 32]> {
+        self.old_secret().map(id_of)
+    }
+
+    /// Whether `id` is that of a valid password. Compares hashes of the ids, so that the time taken
+    /// reveals nothing about the right one.
     pub fn has_credentials(&self, id: &[u8; 32]) -> bool {
+        let matches = |own: [u8; 32]| Sha256::digest(own) == Sha256::digest(id);
         // Anyone can compute the id of a user without a password.
-        self.has_password() && Sha256::digest(self.credentials_id()) == Sha256::digest(id)
+        self.has_password()
+            && (matches(self.credentials_id()) || self.old_credentials_id().is_some_and(matches))
     }
 
     /// The user as clients see it, with the password verifiers if `secret` is set.
@@ -260,6 +278,10 @@ impl User {
     pub(crate) fn forget_offered_password(&self) {
         self.password_offered.store(false, Ordering::Release);
     }
+}
+
+fn id_of(secret: &Secret) -> [u8; 32] {
+    Sha256::digest(secret.export().1).into()
 }
 
 /// A password that matched the RabbitMQ hash of a user without SCRAM keys.
@@ -331,6 +353,15 @@ impl Users {
     #[must_use]
     pub fn get(&self, name: &UserName) -> Option<&Arc<User>> {
         self.by_name.get(name)
+    }
+
+    /// Whether a failed login as `name` suggests that its client counts on a default user: there
+    /// is no user yet, or it asks for RabbitMQ's `guest`, which does not exist.
+    #[must_use]
+    pub fn expects_default_user(&self, name: Option<&UserName>) -> bool {
+        let is_absent_guest =
+            |name: &UserName| name.as_str() == "guest" && self.get(name).is_none();
+        self.by_name.is_empty() || name.is_some_and(is_absent_guest)
     }
 
     /// All stored users, in no order.

@@ -1,6 +1,8 @@
 //! A requested change to a user: its messages, and how a broker applies it.
 
-use bellwether_client::admin::{AccountUpdate, Password, Permissions, Put, UserName, UserTag};
+use bellwether_client::admin::{
+    AccountUpdate, ManageError, Password, Permissions, Put, UserName, UserTag,
+};
 use bellwether_client::{Client, VirtualHost};
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::json;
@@ -8,11 +10,14 @@ use serde_json::json;
 use crate::commands::table::{listed, print_notice};
 use crate::commands::vhost;
 use crate::outcome::Failure;
+use crate::values::DurationArg;
 
 /// A requested change. Passwords are not hashed yet.
 pub enum Change {
     Add(Password, Vec<String>),
     Password(Password),
+    /// A new password, and how long the old one stays valid.
+    Rotate(Password, DurationArg),
     /// The new tags, and whether the last administrator may lose that tag.
     Tags(Vec<String>, bool),
     LoopbackOnly(bool),
@@ -38,6 +43,9 @@ impl Change {
                 quote_for_shell(name.as_str())
             ),
             Change::Password(_) => format!("user {name} has a new password"),
+            Change::Rotate(_, keep_old) => {
+                format!("user {name} has a new password; the old one stops working in {keep_old}")
+            }
             Change::Tags(given, _) if given.is_empty() => {
                 format!("user {name} now has no tags")
             }
@@ -76,6 +84,7 @@ impl Change {
                     json!({ "configure": may.configure, "write": may.write, "read": may.read })
                 }).into();
             }
+            Change::Rotate(_, keep_old) => value["keep_old"] = keep_old.to_string().into(),
             Change::Password(_) | Change::Delete(_) => {}
         }
         value
@@ -146,6 +155,12 @@ impl Change {
                 }
             },
             Change::Password(password) => client.set_password(name, &password).await?,
+            Change::Rotate(password, keep_old) => {
+                match client.rotate_password(name, &password, keep_old.0).await {
+                    Err(ManageError::Unsupported { .. }) => return Err(needs_finalizing()),
+                    rotated => rotated?,
+                }
+            }
             Change::Tags(tags, force) => match built_in_tags(&tags) {
                 Some(tags) => client.set_tags(name, tags, force).await?,
                 None => {
@@ -160,6 +175,14 @@ impl Change {
         }
         Ok(())
     }
+}
+
+/// The refusal of `--keep-old` where no broker of this release can word it.
+pub fn needs_finalizing() -> Failure {
+    Failure::not_done(
+        "keeping an old password needs a finalized upgrade: upgrade all brokers, and run \
+         `bellwether cluster finalize-upgrade`",
+    )
 }
 
 pub fn set_tags(name: &UserName, tags: Vec<String>, force: bool) -> AccountUpdate {

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use bellwether_client::VirtualHost;
-use bellwether_client::admin::{Account, UserName};
+use bellwether_client::admin::{Account, Password, UserName};
 use bellwether_coordinator::coordinator::{ConnectError, Connector as _, Coordinator, ReadError};
 use bellwether_coordinator::paths;
+use bellwether_coordinator::records::{ClusterRecord, FORMAT};
 use bellwether_coordinator::users::{ApplyError, UserChange, UserError, UserRecord, apply};
 use bellwether_coordinator::zookeeper::{ZooKeeperConfig, ZooKeeperConnector};
 use bellwether_protocol::scram::Credentials;
 
 use super::UserArgs;
-use super::change::{Change, set_loopback_only, set_tags};
+use super::change::{Change, needs_finalizing, set_loopback_only, set_tags};
 use crate::outcome::Failure;
 use crate::serve::coordination::{Auth, with_auth_and_tls};
 
@@ -30,7 +30,7 @@ pub async fn write(
     change: Change,
 ) -> Result<(), Failure> {
     let keep_administrator = matches!(change, Change::Tags(_, false) | Change::Delete(false));
-    let steps = steps(name, &args.client.vhost, change);
+    let steps = steps(args, &**session, name, change).await?;
     if keep_administrator {
         let users = with_timeout(args, read_users(&**session)).await.map_err(Failure::NotDone)?;
         let users = users.map_err(Failure::not_done)?;
@@ -56,19 +56,52 @@ pub async fn write(
     })
 }
 
-fn steps(name: &UserName, host: &VirtualHost, change: Change) -> Vec<UserChange> {
+async fn steps(
+    args: &UserArgs,
+    session: &dyn Coordinator,
+    name: &UserName,
+    change: Change,
+) -> Result<Vec<UserChange>, Failure> {
+    let host = &args.client.vhost;
     let derive = |password| Credentials::derive(&password, rand::random());
-    match change {
+    Ok(match change {
         Change::Add(password, tags) => vec![
             UserChange::Add { credentials: derive(password), tags: BTreeSet::new() },
             UserChange::Put(set_tags(name, tags, false)),
         ],
         Change::Password(password) => vec![UserChange::SetPassword(derive(password))],
+        Change::Rotate(password, keep_old) => {
+            let change = with_timeout(args, rotation(session, name, &password, keep_old.0)).await;
+            vec![change.map_err(Failure::NotDone)??]
+        }
         Change::Tags(tags, force) => vec![UserChange::Put(set_tags(name, tags, force))],
         Change::LoopbackOnly(only) => vec![UserChange::Put(set_loopback_only(name, only))],
         Change::Delete(_) => vec![UserChange::Delete],
         Change::Permissions(may) => vec![UserChange::SetPermissions(host.clone(), may)],
+    })
+}
+
+/// The change that sets `password` with the salt of the current one, and keeps that for `keep_old`.
+async fn rotation(
+    session: &dyn Coordinator,
+    name: &UserName,
+    password: &Password,
+    keep_old: Duration,
+) -> Result<UserChange, Failure> {
+    session.sync().await.map_err(Failure::not_done)?;
+    if let Some(cluster) = session.read(&paths::cluster()).await.map_err(Failure::not_done)?
+        && ClusterRecord::parse(&cluster.bytes).map_err(Failure::not_done)?.format < FORMAT
+    {
+        return Err(needs_finalizing());
     }
+    let document = session.read(&paths::user(name)).await.map_err(Failure::not_done)?;
+    let document =
+        document.ok_or_else(|| Failure::not_done(UserError::NoSuchUser(name.clone())))?;
+    let current = UserRecord::parse(&document.bytes).map_err(Failure::not_done)?.secret.scram;
+    let salt = current.and_then(|keys| keys.salt.try_into().ok()).unwrap_or_else(rand::random);
+    let until = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_add(keep_old);
+    let until_ms = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
+    Ok(UserChange::RotatePassword { keys: Credentials::derive(password, salt), until_ms })
 }
 
 /// Whether the change would leave the cluster without an administrator.

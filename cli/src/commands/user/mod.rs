@@ -21,6 +21,7 @@ use crate::outcome::Failure;
 use crate::secrets::Secret;
 use crate::serve::coordination::AuthScheme;
 use crate::serve::settings::ZooKeeperTlsArgs;
+use crate::values::DurationArg;
 use change::Change;
 
 /// Flags of `user`.
@@ -78,6 +79,10 @@ enum UserCommand {
     Passwd {
         /// User name
         name: UserName,
+        /// Keep the old password and its connections valid for this long, such as 1h, while
+        /// applications move to the new one
+        #[arg(long, value_name = "DURATION")]
+        keep_old: Option<DurationArg>,
         #[command(flatten)]
         password: NewPassword,
     },
@@ -238,8 +243,11 @@ fn requested_change(args: &UserArgs) -> Result<Option<(&UserName, Change)>, Fail
             let password = password.read(args, name)?;
             (name, Change::Add(password, tag_names(tags)))
         }
-        UserCommand::Passwd { name, password } => {
+        UserCommand::Passwd { name, keep_old: None, password } => {
             (name, Change::Password(password.read(args, name)?))
+        }
+        UserCommand::Passwd { name, keep_old: Some(keep_old), password } => {
+            (name, Change::Rotate(password.read(args, name)?, *keep_old))
         }
         UserCommand::Tags { name, tags, more, force } => {
             (name, Change::Tags(tag_names(tags.iter().chain(more)), *force))

@@ -24,11 +24,13 @@ use crate::Failure;
 use crate::data;
 use crate::users::Users;
 
-/// The format of a backup without stopped links. Each format only adds keys: see
+/// The format of a backup without stopped links and old passwords. Each format only adds keys: see
 /// docs/reference/formats.md.
 pub const FORMAT: u32 = 13;
 /// Adds stopped links, which the previous release would start.
 pub const FORMAT_WITH_STOPPED_LINKS: u32 = 14;
+/// The same format adds the old passwords of users.
+pub const FORMAT_WITH_OLD_PASSWORDS: u32 = 14;
 const FORMAT_NEWEST: u32 = FORMAT_WITH_STOPPED_LINKS;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry

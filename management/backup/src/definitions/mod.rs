@@ -28,7 +28,9 @@ use bellwether_client::Client;
 
 use crate::{Console, Failure, users};
 use amqp::AmqpJson;
-use document::{BindingJson, Exchange, FORMAT, FORMAT_WITH_STOPPED_LINKS, Options};
+use document::{
+    BindingJson, Exchange, FORMAT, FORMAT_WITH_OLD_PASSWORDS, FORMAT_WITH_STOPPED_LINKS, Options,
+};
 pub use document::{Definitions, parse};
 pub use parameters::ParameterJson;
 use placements::{PlacementJson, Placements};
@@ -75,6 +77,9 @@ pub async fn save(
 
     if with_users {
         found.users = Some(users::to_json(&users::read(client).await?)?);
+    }
+    if found.users.as_ref().is_some_and(users::has_old_password) {
+        found.format = FORMAT_WITH_OLD_PASSWORDS;
     }
     let mut text = serde_json::to_vec_pretty(&found).map_err(Failure::not_done)?;
     text.push(b'\n');

@@ -68,8 +68,13 @@ const AMQP_DECLARATION: Shape = Fields(&[(&["durable", "arguments"], &Any)]);
 const USER: Shape = Fields(&[
     (&["mechanism", "salt", "iterations", "stored_key", "server_key", "tags"], &Any),
     (&["hashing_algorithm", "password_hash", "loopback_only", "limits"], &Any),
+    (&["old_password"], &OLD_PASSWORD),
     (&["permissions"], &Each(&GRANT)),
     (&["topics"], &Each(&TOPIC)),
+]);
+const OLD_PASSWORD: Shape = Fields(&[
+    (&["salt", "iterations", "stored_key", "server_key"], &Any),
+    (&["hashing_algorithm", "password_hash", "until_ms"], &Any),
 ]);
 const TOPIC: Shape = Fields(&[(&["virtual_host", "exchange", "write", "read", "rabbitmq"], &Any)]);
 const GRANT: Shape =

@@ -40,6 +40,11 @@ pub fn to_json(users: &BTreeMap<UserName, UserRecord>) -> Result<Users, Failure>
     users.iter().map(one).collect::<Result<_, serde_json::Error>>().map_err(Failure::not_done)
 }
 
+/// Whether a user has an old password, which the previous release cannot restore.
+pub fn has_old_password(users: &Users) -> bool {
+    users.values().any(|user| user.get("old_password").is_some())
+}
+
 /// Plans an action for each user that is missing or differs from the backup.
 ///
 /// # Errors
@@ -88,6 +93,7 @@ fn check_record(name: &UserName, record: &UserRecord) -> Result<(), String> {
 fn update(name: &UserName, record: &UserRecord) -> AccountUpdate {
     let mut update = AccountUpdate::new(name.clone());
     update.secret = Some(record.secret.clone());
+    update.old_password.clone_from(&record.old_password);
     update.tags = Some(record.tags.clone());
     update.loopback_only = Some(record.loopback_only);
     update

@@ -96,3 +96,18 @@ fn keys_derived_from_an_imported_hash_make_no_difference_but_the_loopback_flag_d
     let actions = plan(&wanted, &users(&[("a", existing)])).unwrap();
     assert!(actions[0].difference().unwrap().contains("a different loopback restriction here"));
 }
+
+#[test]
+fn an_old_password_is_saved_and_restored_but_not_given_back_to_a_user_that_lost_it() {
+    let file = include_bytes!("../../fixtures/definitions-format-14-old-password.json");
+    let saved = crate::definitions::parse(file).unwrap().users.unwrap();
+    assert!(has_old_password(&saved));
+    let actions = plan(&saved, &BTreeMap::new()).unwrap();
+    let [UserAction::Create(name, record)] = &actions[..] else { panic!("{actions:?}") };
+    assert!(record.old_password.is_some());
+    assert_eq!(update(name, record).old_password, record.old_password);
+    let read = UserRecord::from(record.account(name, true));
+    assert_eq!(to_json(&[(name.clone(), read)].into()).unwrap(), saved);
+    let ended = UserRecord { old_password: None, ..record.clone() };
+    assert_eq!(plan(&saved, &[(name.clone(), ended)].into()).unwrap(), []);
+}

@@ -43,7 +43,13 @@ pub fn requests() -> Vec<(&'static str, Request)> {
     update.tags = Some(vec![tag::MANAGEMENT.into()]);
     let mut limited = AccountUpdate::new(name("ann"));
     limited.limits = vec![("a".into(), Some(2))];
+    let mut rotation = AccountUpdate::new(name("ann"));
+    rotation.keep_old_ms = Some(9);
+    let mut batch = PolicyBatch::default();
+    batch.operator_policies = vec![(name("c"), "{}".into())];
+    batch.staged_for = Some(vec![name("q")]);
     let requests = [
+        ("PutAccountKeepingOld", put(Put::Account(rotation))),
         ("PutAccountWithLimits", put(Put::Account(limited))),
         ("ListLimits", AccountRequest::ListLimits),
         ("ListAccounts", AccountRequest::ListAccounts { after: Some(name("ann")), secrets: true }),
@@ -52,6 +58,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("PutGrant", put(Put::Grant(name("ann"), grant()))),
         ("PutVirtualHost", put(Put::VirtualHost(name("v"), Some(options())))),
         ("PutPolicy", put(Put::Policy(details()))),
+        ("PutPolicies", put(Put::Policies(batch))),
         ("ListVirtualHosts", AccountRequest::ListVirtualHosts { after: None }),
         ("DeleteVirtualHost", AccountRequest::DeleteVirtualHost(name("v"))),
         ("RenewToken", AccountRequest::RenewToken("t".to_owned().into())),

@@ -43,18 +43,18 @@ pub(crate) async fn authenticate(
     }
     let Some(id) = &delegation.credentials_id else {
         return match service.admits_guest {
-            true => Ok((None, LoginProof::Secret, origin)),
+            true => Ok((None, LoginProof::Anonymous, origin)),
             false => Err(refused("this broker has no built-in guest")),
         };
     };
     if let Ok(user) = find(service, &name, id, host, &origin) {
-        return Ok((Some(user), LoginProof::Secret, origin));
+        return Ok((Some(user), LoginProof::Secret(*id), origin));
     }
     // The other broker may have seen a new password or permission first.
     if let Err(error) = service.catalog.catch_up(Instant::now() + CATALOG_REFRESH_TIMEOUT).await {
         debug!(reason = error.message, "checking a delegated login against the cached users");
     }
-    Ok((Some(find(service, &name, id, host, &origin)?), LoginProof::Secret, origin))
+    Ok((Some(find(service, &name, id, host, &origin)?), LoginProof::Secret(*id), origin))
 }
 
 fn find(
