@@ -31,6 +31,13 @@ This page has the help of every `bellwether` command. [Command line](../operate/
 to connect, and lists the exit codes. [Configuration](configuration.md) has all settings of `serve`.
 """
 SHARED_FLAGS = "## Shared flags\n\nThe commands that connect to a cluster take these flags."
+# A flag about ZooKeeper with the same help in this many commands is described once.
+ZOOKEEPER_SHARED_BY_MIN = 5
+ZOOKEEPER_FLAGS = """\
+## ZooKeeper flags
+
+Some commands can work on ZooKeeper directly, without a broker. They take these flags."""
+ZOOKEEPER_LINK = "It also takes the [ZooKeeper flags](#zookeeper-flags)"
 
 
 @dataclass(frozen=True)
@@ -75,9 +82,15 @@ def render_page(binary: Path) -> str:
     commands = [command for group in groups.values() for command in group]
     counts = Counter(flag for one in commands if not one.subcommands for flag in one.flags)
     shared = [flag for flag, count in counts.items() if count >= SHARED_BY_MIN]
+    zookeeper = [
+        flag
+        for flag, count in counts.items()
+        if "--zookeeper" in flag.name + flag.description and count >= ZOOKEEPER_SHARED_BY_MIN
+    ]
     parts = [INTRODUCTION.rstrip(), overview(groups), SHARED_FLAGS, table(shared)]
+    parts += [ZOOKEEPER_FLAGS, table(zookeeper)]
     for command in commands:
-        parts += render_command(command, shared)
+        parts += render_command(command, shared, zookeeper)
     return "\n\n".join(parts) + "\n"
 
 
@@ -168,14 +181,17 @@ def overview(groups: dict[str, list[Command]]) -> str:
     return "\n".join(rows)
 
 
-def render_command(command: Command, shared: list[Entry]) -> list[str]:
+def render_command(command: Command, shared: list[Entry], zookeeper: list[Entry]) -> list[str]:
     parts = [f"{'#' * (len(command.words) + 1)} {' '.join(command.words)}"]
     parts += command.paragraphs
     if command.subcommands:
         return parts
     parts.append(code_block("text", [f"Usage: {line}" for line in command.usage]))
-    if own := [flag for flag in command.flags if flag not in shared]:
+    if own := [flag for flag in command.flags if flag not in shared + zookeeper]:
         parts.append(table(own))
+    if taken := [flag for flag in zookeeper if flag in command.flags]:
+        names = ", ".join(f"`{flag.name.split()[0]}`" for flag in taken)
+        parts.append(wrap(f"{ZOOKEEPER_LINK}{'' if taken == zookeeper else f' {names}'}."))
     if command.examples:
         parts.append(code_block("sh", command.examples))
     return parts

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::system::{self, Launch, Queue};
 use crate::workload::{Exchange, Workload, topic_key};
 
-/// The concurrency of a worker, as in the README.
+/// The concurrency of a worker, as in the manual.
 const HANDLERS: usize = 16;
 
 /// The running brokers and their ensemble.

@@ -25,7 +25,6 @@ mod scheduled_example;
 mod stream_example;
 
 pub(super) const TUTORIALS: &str = include_str!("../../../../docs/start/tutorials.md");
-const README: &str = include_str!("../../../../README.md");
 const AMQP: &str = include_str!("../../../../docs/use/amqp.md");
 
 /// The contents of a page's code blocks in one language.
@@ -66,12 +65,8 @@ async fn python_programs_in_the_manual_print_what_it_says() -> Result<()> {
 
     let mut connection = connect(&mut cluster, 2).await?;
     super::declare(&mut cluster, "orders").await?;
-    connection.declare_exchange("shop", "fanout").await?;
-    connection.bind("shop", "orders", "").await?;
-    for (page, body) in [(README, "one plum"), (AMQP, "42 apples")] {
-        run(&with_urls(blocks(page, "python")[0], &mut cluster), directory.path()).await?;
-        assert_eq!(get(&mut connection, "orders").await?.as_deref(), Some(body));
-    }
+    run(&with_urls(blocks(AMQP, "python")[0], &mut cluster), directory.path()).await?;
+    assert_eq!(get(&mut connection, "orders").await?.as_deref(), Some("42 apples"));
 
     // Broker 1 is the program's own broker, whether or not it leads the queue.
     super::declare(&mut cluster, "ticks").await?;
