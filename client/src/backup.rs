@@ -1,19 +1,19 @@
 //! The requests with which `bellwether backup` and `restore` save and restore a queue's state.
 
 use bellwether_protocol::client::{
-    BackupRequest, BackupResponse, BackupStep, KeyPosition, QueueOutline, QueueSummary, Request,
-    Response, SavedCursor,
+    BacklogRequest, BacklogResponse, BackupRequest, BackupResponse, BackupStep, KeyPosition,
+    QueueOutline, QueueSummary, Request, Response, SavedCursor,
 };
-use bellwether_protocol::error::BrokerAddress;
+use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
-use bellwether_protocol::names::QueueName;
+use bellwether_protocol::names::{CursorName, QueueName};
 use bellwether_protocol::saved::SavedPage;
 use bytes::Bytes;
 
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::cluster::Target;
-use crate::error::{QueryError, unexpected};
+use crate::error::{CallError, QueryError, unexpected};
 
 /// Sends each [`BackupStep`] to one queue's leader, and repeats it across failovers.
 #[derive(Clone, Debug)]
@@ -35,6 +35,25 @@ impl QueueBackup {
     #[must_use]
     pub fn name(&self) -> &QueueName {
         &self.name
+    }
+
+    /// Sets a stream's cursor, even beyond the messages that are restored so far. It leaves a
+    /// cursor alone that a reader holds.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`], also if the stream has no room for another cursor.
+    pub async fn restore_cursor(&self, name: CursorName, offset: Offset) -> Result<(), QueryError> {
+        let (queue, id) = (self.name.clone(), self.id);
+        let offsets = vec![(name, offset)];
+        let request = BacklogRequest::StoreOffsets { queue, id, offsets, sent_ms: None };
+        match self.client.call_once(Request::Backlog(request)).await? {
+            Response::Backlog(BacklogResponse::Changed { messages: 0 }) => Ok(()),
+            Response::Backlog(BacklogResponse::Changed { .. }) => {
+                let text = format!("stream {} has no room for another cursor", self.name);
+                Err(CallError::Refused(ErrorBody::not_done(ErrorCode::LimitReached, text)).into())
+            }
+            other => Err(unexpected(&other).into()),
+        }
     }
 
     /// See [`BackupStep::Outline`].

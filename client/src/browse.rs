@@ -29,6 +29,8 @@ pub struct BrowsedMessage {
     message: Message,
     ttl_and_priority: Properties,
     schedule: Option<Schedule>,
+    is_unacked: bool,
+    is_delayed: bool,
     /// For a stream's message, the generation of its reader in which it arrived.
     pub(crate) generation: u64,
 }
@@ -49,6 +51,19 @@ impl BrowsedMessage {
     #[must_use]
     pub fn body(&self) -> &Bytes {
         &self.message.body
+    }
+
+    /// Whether a consumer held the message when it was browsed. Brokers before 0.1.9 do not tell.
+    #[must_use]
+    pub fn is_unacked(&self) -> bool {
+        self.is_unacked
+    }
+
+    /// Whether the message was scheduled or waited for a retry when it was browsed. Brokers before
+    /// 0.1.9 do not tell.
+    #[must_use]
+    pub fn is_delayed(&self) -> bool {
+        self.is_delayed
     }
 
     /// The headers set by the producer; empty if there are none.
@@ -211,7 +226,7 @@ impl Client {
             bytes_max: BROWSE_BYTES_MAX,
         });
         match self.call(request).await? {
-            Response::Browsed(page) => Ok(page.runs.into_iter().flat_map(messages_of).next()),
+            Response::Browsed(page) => Ok(messages_of_page(page).next()),
             other => Err(unexpected(&other).into()),
         }
     }
@@ -269,14 +284,15 @@ impl Browser {
 
     pub(crate) async fn read_page(&mut self) -> Result<Option<Vec<BrowsedMessage>>, CallError> {
         while self.bound.is_none_or(|bound| self.next < bound.until) {
-            let Browsed { queue, epoch, runs, next, high_watermark } = self.fetch_page().await?;
+            let page = self.fetch_page().await?;
+            let Browsed { queue, epoch, next, high_watermark, .. } = page;
             let bound =
                 *self.bound.get_or_insert(BrowseBound { queue, epoch, until: high_watermark });
             self.check(bound, queue, high_watermark, next)?;
             self.next = next;
             self.last_epoch = epoch;
-            if !runs.is_empty() {
-                return Ok(Some(runs.into_iter().flat_map(messages_of).collect()));
+            if !page.runs.is_empty() {
+                return Ok(Some(messages_of_page(page).collect()));
             }
         }
         Ok(None)
@@ -344,6 +360,20 @@ pub(crate) fn messages_of(run: DeliveredRun) -> impl Iterator<Item = BrowsedMess
         message,
         ttl_and_priority,
         schedule,
+        is_unacked: false,
+        is_delayed: false,
         generation: 0,
+    })
+}
+
+fn messages_of_page(page: Browsed) -> impl Iterator<Item = BrowsedMessage> {
+    let Browsed { runs, unacked, delayed, .. } = page;
+    runs.into_iter().flat_map(messages_of).map(move |message| {
+        let offset = Offset(message.offset);
+        let [is_unacked, is_delayed] = [&unacked, &delayed].map(|ranges| {
+            let at = ranges.partition_point(|range| range.end <= offset);
+            ranges.get(at).is_some_and(|range| range.first <= offset)
+        });
+        BrowsedMessage { is_unacked, is_delayed, ..message }
     })
 }

@@ -4,6 +4,7 @@ use bellwether_protocol::client::{
     BacklogRequest, BacklogResponse, CHANGED_MESSAGES_MAX, Request, Response, ScheduledMessage,
     ScheduledPage,
 };
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_protocol::names::QueueName;
 
@@ -20,6 +21,9 @@ pub enum Selection {
     MessageId(String),
     /// Those at these offsets.
     Offsets(Vec<Offset>),
+    /// Those at these offsets of the queue that a [`ScheduledPage`] has listed. The operation fails
+    /// if that queue was deleted and declared again, because its offsets then name other messages.
+    Listed(QueueId, Vec<Offset>),
 }
 
 /// # Administration: scheduled messages
@@ -84,10 +88,15 @@ impl Client {
     ) -> Result<u64, CallError> {
         let page = self.list_scheduled(queue.clone(), None, 0).await?;
         let mut offsets = match selection {
-            _ if page.total == 0 => return Ok(0),
+            Selection::Listed(id, _) if *id != page.queue => {
+                let text = format!("queue {queue} was deleted and declared again; list it again");
+                return Err(CallError::Refused(ErrorBody::not_done(ErrorCode::Changed, text)));
+            }
+            // A release also ends retry delays, which the total leaves out.
+            _ if cancel && page.total == 0 => return Ok(0),
             Selection::All => Vec::new(),
             Selection::MessageId(id) => self.offsets_with_id(&queue, id).await?,
-            Selection::Offsets(offsets) => offsets.clone(),
+            Selection::Offsets(offsets) | Selection::Listed(_, offsets) => offsets.clone(),
         };
         offsets.retain(|offset| *offset < page.end);
         offsets.sort_unstable();

@@ -87,7 +87,9 @@ class Browser:
             "args": [*flags, f"--user-data-dir={self.path / 'profile'}"],
             "prefs": {"download.default_directory": str(self.path / "downloads")},
         }
-        wanted = {"goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"}}
+        wanted: dict[str, Any] = {"goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"}}
+        # A test's own CA signs the certificate of its proxy.
+        wanted["acceptInsecureCerts"] = True
         return {"capabilities": {"alwaysMatch": wanted}}
 
     def command(self, path: str, body: Any = None, method: str = "POST") -> Any:

@@ -211,7 +211,7 @@ class WebUi(BrowserTest, QueueTest):
         self.assertEqual(menu, ["Overview", "Queues", "Exchanges", "Connections"])
         self.visit("queues", "/", "reports")
         self.browser.see("h1", "reports")
-        self.assertEqual(self.browser.run(texts, ".heading button"), ["Move", "Redrive", "Purge"])
+        self.assertEqual(self.browser.run(texts, ".heading button"), ["Purge"])
         self.visit("users")
         self.browser.see(".empty", "You may not see this page")
 

@@ -94,6 +94,7 @@ fn as_json(
     json!({
         "cluster": status.cluster.to_string(),
         "attention": health::lines(view),
+        "notes": view.notes(),
         "brokers": brokers.collect::<Vec<_>>(),
         "absent": absent.collect::<Vec<_>>(),
         "critical_racks": racks.collect::<Vec<_>>(),
@@ -187,10 +188,7 @@ fn print(
     if let Some(line) = view.conditions.paused_line() {
         print_line(&format!("{line}\n"))?;
     }
-    if let Some(line) = view.conditions.finalize_line() {
-        print_line(&format!("{line}\n"))?;
-    }
-    if let Some(note) = view.leftovers.note() {
+    for note in view.notes() {
         print_line(&format!("{note}\n"))?;
     }
     let mut warnings = open_ports::lines(&view.conditions.registered.open_ports);

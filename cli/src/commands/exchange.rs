@@ -80,6 +80,7 @@ enum ExchangeCommand {
 #[derive(Args, Debug)]
 struct DeclareArgs {
     /// Exchange name
+    #[arg(value_parser = super::new_name::parse::<ExchangeName>)]
     name: ExchangeName,
     /// Exchange type, which determines how messages are routed
     #[arg(long, visible_alias = "type", value_name = "KIND", default_value = "direct", value_enum)]

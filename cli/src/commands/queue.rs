@@ -77,7 +77,7 @@ enum QueueCommand {
         #[command(flatten)]
         selection: SelectionArgs,
     },
-    /// Make scheduled messages due now
+    /// Make scheduled messages, and those that wait for a retry, due now
     Release {
         /// Queue name
         name: QueueName,
@@ -111,6 +111,7 @@ enum QueueCommand {
 #[derive(Args, Debug)]
 struct DeclareArgs {
     /// Queue name
+    #[arg(value_parser = super::new_name::parse::<QueueName>)]
     name: QueueName,
     /// Replication factor, 1 to 7; each replica is on a different broker. A cluster with a higher
     /// default-replicas uses that in place of 3

@@ -120,7 +120,7 @@ impl Client {
     /// Creates or moves a cursor, and returns the offset at which its next reader starts.
     ///
     /// # Errors
-    /// Returns [`ConsumeError`], also if the cursor has a reader.
+    /// Returns [`ConsumeError`], also if the cursor has a reader, or `to` is beyond the stream's end.
     pub async fn reset_cursor(
         &self,
         stream: impl AsRef<str>,

@@ -13,7 +13,7 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 
 use super::figures::{meters, unroutable};
-use super::input::{Fields, Parameters, Segments};
+use super::input::{Fields, Parameters, Segments, check_not_blank};
 use super::listing::{Listing, Window};
 use super::topology::{self, Span};
 use super::writer::Object;
@@ -221,6 +221,9 @@ async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
     let (client, name) = (scope::client(&caller, &path).await?, named_exchange(path.get("name"))?);
     let wanted = Exchange::parse(name.as_str(), body.with_default("durable", false).json())?;
     let before = find(&client, &wanted).await?;
+    if before.is_none() {
+        check_not_blank("exchange", name.as_str())?;
+    }
     let current = match before {
         // It exists even if it is not stored yet, so this request must not choose its options.
         Some(current) if Exchange::standard(name.as_str()).is_some() => current,

@@ -33,6 +33,33 @@ pub(super) async fn account(
     Ok(Some(account))
 }
 
+/// Prepares a change of the user `name`, so that the built-in guest keeps its password and rights.
+pub(super) async fn store_if_built_in(
+    caller: &Caller,
+    client: &Client,
+    name: &UserName,
+) -> Result<(), ApiError> {
+    match account(caller, client, Some(name)).await? {
+        Some(guest) => store(client, guest).await,
+        None => Ok(()),
+    }
+}
+
+/// Refuses to delete the built-in guest, which exists whenever no stored user has its name.
+pub(super) async fn check_deletable(
+    caller: &Caller,
+    client: &Client,
+    name: &UserName,
+) -> Result<(), ApiError> {
+    match account(caller, client, Some(name)).await? {
+        Some(_) => Err(ApiError::bad_request(
+            "guest is built into a development cluster and cannot be deleted; change its password \
+             or revoke its permissions instead",
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Replaces the built-in guest with a stored user who has the same rights.
 pub(super) async fn store(client: &Client, guest: Account) -> Result<(), ApiError> {
     let fields = json!({ "password": GUEST, "tags": TAG });

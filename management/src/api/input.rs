@@ -182,6 +182,14 @@ impl Fields {
     }
 }
 
+/// Refuses a name of only spaces. The broker allows it, for AMQP clients and their backups.
+pub(super) fn check_not_blank(kind: &str, name: &str) -> Result<(), ApiError> {
+    if !name.trim().is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(format!("the name of a new {kind} cannot consist only of spaces")))
+}
+
 pub(super) fn missing(name: &str) -> ApiError {
     ApiError::bad_request(format!("the field '{name}' is required"))
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::input::{Fields, Segments, missing};
 use super::listing::Listing;
 use super::users::{administrator, named_accounts};
-use super::{Route, Status, Written, scope};
+use super::{Route, Status, Written, guest, scope};
 use crate::{Caller, Tag};
 
 const OF_HOST: &str = "/api/vhost-limits/{vhost}/{name}";
@@ -91,7 +91,9 @@ async fn change(caller: &Caller, path: &Segments, value: &Value) -> Status {
     let name = path.get("name");
     if let Some(key) = path.optional("limit") {
         let changes = limits::parse(&json!({ key: value }), limit::OF_USER)?;
-        limits::change_user(&client, UserName::new(name)?, changes).await?;
+        let user = UserName::new(name)?;
+        guest::store_if_built_in(caller, &client, &user).await?;
+        limits::change_user(&client, user, changes).await?;
     } else {
         let changes = limits::parse(&json!({ name: value }), limit::OF_VIRTUAL_HOST)?;
         limits::change_virtual_host(&scope::client(caller, path).await?, changes).await?;

@@ -67,8 +67,9 @@ async fn put(caller: Caller, path: Segments, body: Fields) -> Status {
     let (name, host) = (UserName::new(path.get("name"))?, VirtualHost::new(path.get("vhost"))?);
     let unknown = || ApiError::bad_request("vhost_or_user_not_found");
     client.find_virtual_host(&host).await?.ok_or_else(unknown)?;
-    let present = client.account(&name, false).await?.ok_or_else(unknown)?.topics;
     let wanted = topic::parse(&name, host, body.json())?;
+    super::guest::store_if_built_in(&caller, &client, &name).await?;
+    let present = client.account(&name, false).await?.ok_or_else(unknown)?.topics;
     let is_new = present.iter().all(|one| one.key() != wanted.key());
     let mut update = AccountUpdate::new(name);
     (update.must_exist, update.set_topics) = (true, vec![wanted]);

@@ -9,7 +9,7 @@ use bellwether_definitions::grant;
 use bellwether_definitions::user::{self, User};
 use serde_json::{Value, json};
 
-use super::input::{Fields, Segments, missing};
+use super::input::{Fields, Parameters, Segments, missing};
 use super::listing::Listing;
 use super::{Answer, Route, Status, Written, guest, merge, put_status, scope};
 use crate::{ApiError, Caller, Tag};
@@ -35,6 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
             .done(),
         Route::get(USER, show, "A user").shows(user),
         Route::put(USER, put, "Add or update a user; what is left out stays as it is")
+            .query("must_exist", json!(false), "Fail with 404 instead of adding the user.")
             .body(merge(hashed, json!({ "password": "correct horse" })), &[])
             .creates(),
         Route::delete(USER, delete, "Delete a user and close its connections").done(),
@@ -104,11 +105,13 @@ async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
     listing.one(to_json(&account.ok_or_else(ApiError::not_found)?))
 }
 
-async fn put(caller: Caller, path: Segments, body: Fields) -> Status {
+async fn put(caller: Caller, path: Segments, parameters: Parameters, body: Fields) -> Status {
     let client = administrator(&caller).await?;
     let user = User::parse(path.get("name"), body.json())?;
+    guest::store_if_built_in(&caller, &client, &user.name).await?;
     let present = with_secrets(|secrets| client.account(&user.name, secrets)).await?;
-    let update = user.update(present.as_ref()).await?;
+    let mut update = user.update(present.as_ref()).await?;
+    update.must_exist = parameters.flag("must_exist")?;
     Ok(put_status(client.put(Put::Account(update)).await? == PutOutcome::Created))
 }
 
@@ -120,7 +123,9 @@ async fn hash_password(caller: Caller, path: Segments) -> Answer {
 }
 
 async fn delete(caller: Caller, path: Segments) -> Status {
-    administrator(&caller).await?.delete_user(&UserName::new(path.get("name"))?, false).await?;
+    let (client, name) = (administrator(&caller).await?, UserName::new(path.get("name"))?);
+    guest::check_deletable(&caller, &client, &name).await?;
+    client.delete_user(&name, false).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -129,6 +134,9 @@ async fn delete_many(caller: Caller, body: Fields) -> Status {
     let client = administrator(&caller).await?;
     let names = body.list("users")?.ok_or_else(|| missing("users"))?;
     let names: Vec<UserName> = names.iter().map(UserName::new).collect::<Result<_, _>>()?;
+    for name in &names {
+        guest::check_deletable(&caller, &client, name).await?;
+    }
     let mut deleted = 0;
     for name in &names {
         match client.delete_user(name, false).await {
@@ -200,9 +208,7 @@ async fn delete_grant(caller: Caller, path: Segments) -> Status {
     grants(&caller, &path).await?.pop().ok_or_else(ApiError::not_found)?;
     let (name, host) = (UserName::new(path.get("name"))?, VirtualHost::new(path.get("vhost"))?);
     let client = caller.any_client().await?;
-    if let Some(guest) = guest::account(&caller, &client, Some(&name)).await? {
-        guest::store(&client, guest).await?;
-    }
+    guest::store_if_built_in(&caller, &client, &name).await?;
     client.set_permissions(&name, &host, None).await?;
     Ok(StatusCode::NO_CONTENT)
 }

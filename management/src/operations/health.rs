@@ -185,6 +185,15 @@ impl HealthView {
         all
     }
 
+    /// What an operator should know, although it fails no check.
+    pub fn notes(&self) -> Vec<String> {
+        // Without a session, a critical issue says more.
+        let zookeeper =
+            self.conditions.zookeeper_warning().filter(|_| self.status.coordinator_connected);
+        let upgrade = self.conditions.finalize_line().map(str::to_owned);
+        [zookeeper, upgrade, self.leftovers.note()].into_iter().flatten().collect()
+    }
+
     /// What is wrong with the coordinator and the brokers.
     fn broker_issues(&self, reports: &[&HealthReport]) -> Vec<Issue> {
         use Degradation::{ClockDisputed, ClockSkewed, DiskFull, DiskStalled, Slow};

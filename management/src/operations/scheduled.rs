@@ -1,6 +1,6 @@
 //! Scheduled messages: a page of them by due time, with enough of each to recognize it.
 
-use bellwether_client::admin::{BrowsedMessage, ScheduledMessage};
+use bellwether_client::admin::{BrowsedMessage, QueueId, ScheduledMessage};
 use bellwether_client::{Client, QueryError, QueueName};
 use futures::{StreamExt, TryStreamExt};
 use serde::Serialize;
@@ -14,6 +14,8 @@ const PREVIEW_BYTES_MAX: usize = 240;
 /// A page of a queue's scheduled messages.
 #[derive(Debug)]
 pub struct Listing {
+    /// The queue that the offsets belong to.
+    pub queue: QueueId,
     /// The number of scheduled messages in the queue.
     pub total: u64,
     pub entries: Vec<Entry>,
@@ -54,7 +56,8 @@ pub async fn list(
     let reads: Vec<_> = page.messages.into_iter().map(|one| read(client, queue, one)).collect();
     let entries: Vec<_> =
         futures::stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
-    Ok(Listing { total: page.total, entries: entries.into_iter().flatten().collect(), next })
+    let entries = entries.into_iter().flatten().collect();
+    Ok(Listing { queue: page.queue, total: page.total, entries, next })
 }
 
 async fn read(

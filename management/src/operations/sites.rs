@@ -64,6 +64,20 @@ impl Conditions {
         (!servers.is_empty()).then(|| parts.join("; "))
     }
 
+    /// Warns while a server of the ensemble does not serve.
+    pub fn zookeeper_warning(&self) -> Option<String> {
+        let servers = self.registered.racks.coordinator_servers.iter();
+        let missing = servers.filter(|(_, serves)| *serves != Some(true));
+        let missing: Vec<&str> = missing.map(|(address, _)| address.as_str()).collect();
+        (!missing.is_empty()).then(|| {
+            format!(
+                "ZooKeeper servers that do not serve or answer: {}. Without a majority of its \
+                 servers, elections and declarations stop.",
+                missing.join(", ")
+            )
+        })
+    }
+
     fn describe_failed(&self, link: &RackLink) -> String {
         let other = self.describe_rack(&link.to);
         format!("Rack {} cannot reach {other}, which is still registered.", link.from)

@@ -8,7 +8,7 @@ import { clock, sentence } from "./core/format.js";
 import { loadingView } from "./core/page.js";
 import { Poller } from "./core/poller.js";
 import { href, route, scope } from "./core/router.js";
-import { refreshSession } from "./core/session.js";
+import { refreshSession, visibleVhosts } from "./core/session.js";
 import { on } from "./core/signals.js";
 import { askToLogInAgain } from "./login.js";
 import { pageAt } from "./sections.js";
@@ -63,6 +63,9 @@ export class App {
     const isNew = key !== this.#key;
     if (isNew) {
       const found = pageAt(path);
+      // A link may name a virtual host that was created after the session was read.
+      const vhost = scope();
+      if (vhost !== null && !visibleVhosts().includes(vhost)) this.#sessionReadAt = 0;
       this.#key = key;
       this.#loaded = null;
       this.#page = typeof found === "number" ? null : found;

@@ -74,6 +74,7 @@
  * @property {number | "unlimited"} [delivery_limit]
  * @property {Deduplication} [deduplication]
  * @property {Kept} [kept]
+ * @property {number} [dead_letters_dropped] By the current leader.
  * @property {boolean} tainted An unclean leader election may have lost messages.
  * @property {Figure} [messages_dlx] Dead letters and moved messages that have not arrived yet.
  * @property {boolean} auto_delete
@@ -224,7 +225,11 @@
  * @property {string | null} rack
  * @property {Degradation[]} degraded
  *
- * @typedef {{ coordinator_connected: boolean, serving: number, brokers: Broker[] }} Cluster
+ * @typedef {object} Cluster
+ * @property {boolean} coordinator_connected
+ * @property {number} serving
+ * @property {Broker[]} brokers
+ * @property {{ summary: string, warning: string | null } | null} zookeeper
  *
  * @typedef {object} BrokerNode A row of `/api/nodes`. Only a running broker has the figures.
  * @property {string} name
@@ -293,6 +298,7 @@
  *
  * @typedef {object} Message
  * @property {number} offset
+ * @property {"ready" | "unacked" | "delayed"} state
  * @property {number} time_ms
  * @property {number | null} due_ms
  * @property {string} exchange
@@ -320,7 +326,7 @@
 
 /**
  * @typedef {Named & { kind: "queues" | "exchanges" }} Holder What holds scheduled messages.
- * @typedef {{ total: number, items: ScheduledMessage[], next: string | null }} ScheduledPage
+ * @typedef {{ total: number, items: ScheduledMessage[], next: string | null, queue_id: string }} ScheduledPage
  *
  * @typedef {object} ScheduledMessage
  * @property {number} offset
@@ -434,6 +440,7 @@ export {};
  *
  * @typedef {object} ImportReport
  * @property {number} published
+ * @property {number} duplicates
  * @property {number} unknown
  * @property {string | null} error
  * @property {string | null} warning

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::ids::{Epoch, Offset, QueueId};
+use crate::ids::{Epoch, Offset, OffsetRange, QueueId};
 use crate::names::QueueName;
 use crate::wire::wire_struct;
 
@@ -47,6 +47,10 @@ pub struct Browsed {
     pub next: Offset,
     /// The high watermark at the time of the read.
     pub high_watermark: Offset,
+    /// The messages among `runs` that consumers hold. Older brokers send none.
+    pub unacked: Vec<OffsetRange>,
+    /// Those that are scheduled or wait for a retry. Older brokers send none.
+    pub delayed: Vec<OffsetRange>,
 }
 
 /// The log that browsed offsets refer to. A queue that was declared again, or that lost the end of
@@ -84,4 +88,4 @@ impl FromStr for Basis {
 
 wire_struct!(Basis { queue, epoch });
 wire_struct!(Browse { queue, from, until, messages_max, bytes_max });
-wire_struct!(Browsed { queue, epoch, runs, next, high_watermark });
+wire_struct!(Browsed { queue, epoch, runs, next, high_watermark; unacked, delayed });

@@ -6,7 +6,7 @@ use bellwether_protocol::message::{MessageBlock, TTL_MS_MAX};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 use bellwether_shard::shard::dead_letter_port::DeadMessages;
 
-use super::x_death::{headers, original_address, waiting_time_ms};
+use super::x_death::{headers, last_died_in, original_address, waiting_time_ms};
 
 /// The queue to which messages are moved.
 pub struct MoveTarget {
@@ -24,9 +24,7 @@ pub(super) fn restore_addresses(
     queue: Option<&MoveTarget>,
 ) -> Vec<AddressedMessages> {
     let own = (dead.exchange.clone(), dead.routing_key.clone());
-    let may_change =
-        |queue: &&MoveTarget| dead.from_dead_lettering || queue.has_dead_letter_exchange;
-    let Some(queue) = queue.filter(may_change) else {
+    let Some(queue) = queue else {
         return vec![(own.0, own.1, without_schedules(&dead.messages))];
     };
     let name = queue.name.as_str();
@@ -39,7 +37,9 @@ pub(super) fn restore_addresses(
                 .map(|ms| ms.clamp(1, TTL_MS_MAX));
         }
         block.push_with_properties(message.headers.as_deref(), &message.body, properties);
-        let original = original_address(&decoded, name).filter(|_| dead.from_dead_lettering);
+        // A dead letter that was saved and published again comes from a client.
+        let is_returning = dead.from_dead_lettering || last_died_in(&decoded, name);
+        let original = original_address(&decoded, name).filter(|_| is_returning);
         let address = original.unwrap_or_else(|| own.clone());
         match counts.last_mut() {
             Some((count, same)) if *same == address => *count += 1,

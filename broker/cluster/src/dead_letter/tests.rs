@@ -390,7 +390,7 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
     assert_eq!(address_and_ttl(&moved(JOBS, dead_letter.clone())), ("shop order.new".into(), None));
     assert_eq!(address_and_ttl(&moved(AUDIT, dead_letter)), ("lost dead".into(), None));
     // A client has received it after its expiry, so `jobs` was its wait queue.
-    assert_eq!(address_and_ttl(&moved(JOBS, client)), ("lost dead".into(), Some(5)));
+    assert_eq!(address_and_ttl(&moved(JOBS, client)), ("shop order.new".into(), Some(5)));
     let mut world = World::new(&[GRAVEYARD]);
     world.start_transfer(moved(GRAVEYARD, ProducerName::new("p").unwrap()));
     let name = ProducerName::of_moved(JOBS);

@@ -153,6 +153,12 @@ pub fn original_address(headers: &Headers, queue: &str) -> Option<(ExchangeName,
     Some((exchange, RoutingKey::new(text(keys.first())?).ok()?))
 }
 
+/// Whether the latest event in the history happened in `queue`.
+#[must_use]
+pub fn last_died_in(headers: &Headers, queue: &str) -> bool {
+    deaths(headers).next().is_some_and(|death| death.get("queue") == Some(&text(queue)))
+}
+
 /// The message's own TTL, if it expired in `queue` and has since died elsewhere or been republished
 /// by a client. Such a queue is a stop on the message's way, like the wait queue of a retry.
 #[must_use]

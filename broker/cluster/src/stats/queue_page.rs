@@ -50,7 +50,7 @@ impl Statistics {
     ) -> Option<Page<QueueRecord>> {
         let limit = query.limit.filter(|limit| *limit <= ROWS_MAX)?;
         let is_by_name = matches!(query.sort, QueueSort::VirtualHost | QueueSort::Name);
-        if !is_by_name || query.unhealthy || query.leader.is_some() {
+        if !is_by_name || query.unhealthy || query.without_streams || query.leader.is_some() {
             return None;
         }
         let catalog = &self.sources.catalog;

@@ -11,6 +11,7 @@ use bellwether_protocol::client::stats::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_protocol::topic_log::is_topic_log;
+use bellwether_shard::names::QueueKind;
 
 use super::Statistics;
 use super::by_host::of_host;
@@ -53,6 +54,7 @@ impl Statistics {
         rows.retain(|row| {
             (query.leader.is_none() || query.leader == row.record.summary.leader)
                 && !(query.unhealthy && row.state() == QueueState::Running)
+                && !(query.without_streams && QueueKind::of(row.record.summary.id).is_stream())
                 && matcher.matches(row.record.summary.name.as_str())
         });
         page.filtered = rows.len() as u64;

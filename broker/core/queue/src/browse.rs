@@ -3,6 +3,7 @@
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use crate::Queue;
+use crate::ranges::merged;
 
 /// Maximum runs per browse call: 1,024. If every other message is settled, each run is a single
 /// message, and each run carries its own exchange name and routing key.
@@ -43,4 +44,25 @@ impl Queue {
         }
         (shown, at.max(within.first))
     }
+
+    /// The first [`BROWSE_RUNS_MAX`] runs in `within` that consumers hold.
+    #[must_use]
+    pub fn unacked_in(&self, within: OffsetRange) -> Vec<OffsetRange> {
+        let Some(serving) = &self.serving else { return Vec::new() };
+        first_runs(serving.consumers().held_in(within))
+    }
+
+    /// The first [`BROWSE_RUNS_MAX`] runs in `within` that are scheduled or wait for a retry.
+    #[must_use]
+    pub fn delayed_in(&self, within: OffsetRange) -> Vec<OffsetRange> {
+        let Some(serving) = &self.serving else { return Vec::new() };
+        let retries = serving.waiting.delayed().messages().runs(within);
+        first_runs(serving.schedule.unreleased().runs(within).chain(retries))
+    }
+}
+
+fn first_runs(runs: impl Iterator<Item = OffsetRange>) -> Vec<OffsetRange> {
+    let mut runs = merged(runs.collect());
+    runs.truncate(BROWSE_RUNS_MAX);
+    runs
 }

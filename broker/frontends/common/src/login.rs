@@ -232,7 +232,7 @@ impl Authenticator<'_> {
         match &error {
             PasswordError::Refused => {
                 let user = UserName::new(name).ok();
-                self.refuse(user.as_ref(), self.wrong_password_text())
+                self.refuse(user.as_ref(), self.wrong_password_text(user.as_ref()))
             }
             PasswordError::Invalid(why) => self.refuse(None, why),
             PasswordError::Throttled => {
@@ -245,8 +245,10 @@ impl Authenticator<'_> {
         }
     }
 
-    fn wrong_password_text(&self) -> &'static str {
-        if self.gate.login.required || self.config.amqp.guest {
+    fn wrong_password_text(&self, user: Option<&UserName>) -> &'static str {
+        let users = self.gate.catalog.users();
+        let expects_default = users.is_ok_and(|users| users.expects_default_user(user));
+        if self.gate.login.required || self.config.amqp.guest || !expects_default {
             return "unknown user or wrong password";
         }
         // An operator who has not turned logins on may not know that these clients need a user.

@@ -170,13 +170,19 @@ fn build_response(
         }
     }
     drop(held);
-    match (complete, at) {
-        (true, _) => Ok(Browsed { queue, epoch, runs, next, high_watermark }),
-        (false, Some(at)) => Ok(Browsed { queue, epoch, runs, next: at, high_watermark }),
+    let next = match (complete, at) {
+        (true, _) => next,
+        (false, Some(at)) => at,
         (false, None) => {
-            Err("unsettled messages are missing from their expected position in the log".to_owned())
+            let why = "unsettled messages are missing from their expected position in the log";
+            return Err(why.to_owned());
         }
-    }
+    };
+    let [unacked, delayed] = [browsing.unacked, browsing.delayed].map(|mut ranges| {
+        ranges.retain(|range| range.first < next);
+        ranges
+    });
+    Ok(Browsed { queue, epoch, runs, next, high_watermark, unacked, delayed })
 }
 
 /// The batches that overlap `first..end`. `batches` must be in offset order.

@@ -13,6 +13,7 @@ use bellwether_protocol::names::VirtualHost;
 use tokio::time::Instant;
 
 use super::Declarations;
+use super::blank_names::check_not_blank;
 use super::exchanges::unreadable;
 use super::queues::{RACES_MAX, create, raced};
 use super::writes::Decision;
@@ -87,6 +88,7 @@ impl Declarations {
             return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
         }
         if present.is_none() && !self.catalog.virtual_host_exists(host) {
+            check_not_blank("virtual host", host.as_str())?;
             return Ok(PutOutcome::Created);
         }
         let before = parse(present)?.options;

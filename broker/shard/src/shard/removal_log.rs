@@ -64,6 +64,11 @@ impl Removal {
         }
     }
 
+    pub fn drops_dead_letters(self) -> bool {
+        use Removal::{DeadLetterCycle, KeptBeyondBounds, UnroutableDeadLetter};
+        matches!(self, DeadLetterCycle | UnroutableDeadLetter | KeptBeyondBounds)
+    }
+
     pub fn count(self, metrics: &Metrics, messages: u64) {
         match self {
             Removal::Expired => metrics.expired_messages.add(messages),

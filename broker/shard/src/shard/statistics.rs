@@ -154,6 +154,7 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
     activity.memory_bytes = Some(index_bytes + activity.deduplication.map_or(0, |keys| keys.bytes));
     activity.dead_letters_waiting = log.machine().pending_dead_letters();
     activity.kept = Some(log.machine().kept_stats()).filter(|kept| kept.messages() > 0);
+    activity.dead_letters_dropped = term.dead_letters_dropped();
     activity.consumers = queue.consumer_count();
     // The state machine knows the sizes only if a work queue has a byte limit.
     let is_stream = QueueKind::of(log.id()).is_stream();

@@ -73,6 +73,7 @@ enum StreamCommand {
 #[derive(Args, Debug)]
 struct DeclareArgs {
     /// Stream name
+    #[arg(value_parser = super::new_name::parse::<QueueName>)]
     name: QueueName,
     /// Divide the stream into NAME-0, NAME-1 and so on, 1 to 256; the other flags apply to each
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(PARTITIONS_MAX)))]

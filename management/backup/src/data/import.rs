@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bellwether_client::admin::Offset;
 use bellwether_client::backup::QueueBackup;
-use bellwether_client::{Client, QueryError, StreamPosition};
+use bellwether_client::{Client, QueryError};
 use bellwether_protocol::client::SavedCursor;
 use bellwether_protocol::saved::SavedPage;
 use bytes::Bytes;
@@ -88,7 +88,7 @@ impl Importer {
                 let prepared = queue.prepare_stream(first, cursors).await;
                 prepared.map_err(|error| failed(&queue, &error))?;
             } else {
-                raise_cursors(client, &mut queue, first.plus(stored), cursors).await?;
+                raise_cursors(&mut queue, first.plus(stored), cursors).await?;
             }
         }
         Ok(Importer {
@@ -138,7 +138,6 @@ impl Importer {
 /// A stream lowers its cursors to its end when a restore is not resumed in time. This sets them
 /// again, unless other messages have followed the restored ones, which end at `restored_end`.
 async fn raise_cursors(
-    client: &Client,
     stream: &mut QueueBackup,
     restored_end: Offset,
     saved: Vec<SavedCursor>,
@@ -150,9 +149,7 @@ async fn raise_cursors(
     let current: BTreeMap<_, _> = outline.cursors.iter().map(|it| (&it.name, it.offset)).collect();
     for SavedCursor { name, offset, .. } in saved {
         if offset > restored_end && current.get(&name) == Some(&restored_end) {
-            let position = StreamPosition::Offset(offset.0);
-            let reset = client.reset_cursor(stream.name().as_str(), name.as_str(), position).await;
-            reset.map_err(|error| Failure::NotDone(format!("queue {}: {error}", stream.name())))?;
+            stream.restore_cursor(name, offset).await.map_err(|error| failed(stream, &error))?;
         }
     }
     Ok(())

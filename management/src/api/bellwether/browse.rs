@@ -21,7 +21,7 @@ const SHOWN_BYTES_MAX: usize = 32 * 1024;
 pub(super) fn example() -> Value {
     json!({
         "offset": 7, "time_ms": 1_700_000_000_000_u64, "exchange": "", "routing_key": "orders",
-        "redelivered": false, "requeues": 0, "bytes": 2, "truncated": false,
+        "state": "ready", "redelivered": false, "requeues": 0, "bytes": 2, "truncated": false,
         "due_ms": 1_700_000_060_000_u64,
         "properties": { "content_type": "application/msgpack" }, "headers": { "attempt": "2" },
         "death": { "queue": "jobs", "reason": "rejected" },
@@ -75,8 +75,14 @@ pub(super) fn as_json(message: &BrowsedMessage) -> Result<Value, ApiError> {
         HeaderValue::Text(text) => (name.clone(), json!(text)),
         other => (name.clone(), json!(header_json(other).to_string())),
     });
+    let state = match (message.is_unacked(), message.is_delayed()) {
+        (true, _) => "unacked",
+        (false, true) => "delayed",
+        (false, false) => "ready",
+    };
     let mut value = json!({
         "offset": message.offset(),
+        "state": state,
         "time_ms": message.time_ms(),
         "due_ms": message.due_ms(),
         "exchange": message.exchange(),

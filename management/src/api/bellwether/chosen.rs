@@ -33,12 +33,32 @@ struct Choice {
     list_removed: bool,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Import {
+    lines: String,
+    /// The number of the first line in its file, for errors.
+    first_line: Option<u32>,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+/// What became of the messages of an import.
+#[derive(Default)]
+struct Sent {
+    stored: u64,
+    /// Confirmed, but dropped for their deduplication key.
+    duplicates: u64,
+    failures: Vec<PublishError>,
+}
+
 pub(super) fn routes() -> Vec<Route> {
     let turns = Arc::new(Semaphore::new(EXPORTS_MAX));
     let export = move |caller, path, body| export(caller, path, body, Arc::clone(&turns));
     let lines = "{\"format\":1,\"exchange\":\"\",\"routing_key\":\"orders\",\"body\":\"a\"}\n";
     let exporting = "Read chosen messages in full; repeat with the offsets from `next` on";
-    let importing = "Publish up to 1,000 lines of an export to this queue";
+    let importing =
+        "Publish up to 1,000 lines of an export to this queue, or check them with `dry_run`";
     let removing = "Remove chosen messages that no consumer holds, or count them with `dry_run`";
     let required = &["basis", "offsets"];
     vec![
@@ -46,8 +66,8 @@ pub(super) fn routes() -> Vec<Route> {
             .body(json!({ "basis": BASIS_EXAMPLE, "offsets": [7, 9] }), required)
             .returns(json!({ "lines": lines, "exported": 1, "next": 9 })),
         Route::post("/api/bellwether/queues/{vhost}/{name}/import", import, importing)
-            .body(json!({ "lines": lines }), &["lines"])
-            .returns(json!({ "published": 1, "unknown": 0, "error": "text", "warning": "text" })),
+            .body(json!({ "lines": lines, "first_line": 1001, "dry_run": false }), &["lines"])
+            .returns(json!({ "published": 1, "duplicates": 0, "unknown": 0, "error": "text", "warning": "text" })),
         Route::post("/api/bellwether/queues/{vhost}/{name}/remove", remove, removing)
             .body(json!({ "basis": BASIS_EXAMPLE, "offsets": [7, 9], "dry_run": true, "list_removed": true }), required)
             .returns(json!({ "removed": 1, "skipped": 1, "dry_run": true, "removed_offsets": [7] })),
@@ -104,35 +124,39 @@ async fn remove(caller: Caller, path: Segments, body: Fields) -> Answer {
 async fn import(caller: Caller, path: Segments, body: Fields) -> Answer {
     let client = scope::client(&caller, &path).await?;
     let (builder, keeps) = producer_into(&client, path.get("name")).await?;
-    let messages = read_lines(body.required_text("lines")?, keeps)?;
-    let producer = builder.fail_fast().start().await?;
-    let (published, failures) = send_all(&producer, messages).await;
+    let Import { lines, first_line, dry_run } = parse(&body)?;
+    let messages = read_lines(&lines, first_line.unwrap_or(1), keeps)?;
+    let Sent { stored, duplicates, failures } = match dry_run {
+        true => Sent::default(),
+        false => send_all(&builder.fail_fast().start().await?, messages).await,
+    };
     let unknown = failures.iter().filter(|error| error.outcome() == Outcome::Unknown).count();
     let error = match failures.into_iter().next() {
-        Some(error) if published == 0 && unknown == 0 => return Err(error.into()),
+        Some(error) if stored + duplicates == 0 && unknown == 0 => return Err(error.into()),
         // An error status would claim that nothing was done (G11).
         first => first.map(|error| error.to_string()),
     };
     let warning = (keeps == Keeps::Nothing).then_some(ADDRESS_WARNING);
-    Ok(Json(
-        json!({ "published": published, "unknown": unknown, "error": error, "warning": warning }),
-    ))
+    Ok(Json(json!({
+        "published": stored, "duplicates": duplicates, "unknown": unknown, "error": error,
+        "warning": warning,
+    })))
 }
 
-fn read_lines(text: &str, keeps: Keeps) -> Result<Vec<Message>, ApiError> {
+fn read_lines(text: &str, first_line: u32, keeps: Keeps) -> Result<Vec<Message>, ApiError> {
     if text.lines().nth(CHOSEN_MAX).is_some() {
         let reason = format!("one request imports at most {CHOSEN_MAX} lines; split the file");
         return Err(ApiError::bad_request(reason));
     }
     let mut messages = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
+    for (number, line) in (u64::from(first_line)..).zip(text.lines()) {
         messages.extend(from_line(number, line.as_bytes(), keeps).map_err(ApiError::bad_request)?);
     }
     Ok(messages)
 }
 
-/// Sends until the producer refuses a message. Returns the number of confirms, and the failures.
-async fn send_all(producer: &Producer, messages: Vec<Message>) -> (u64, Vec<PublishError>) {
+/// Sends until the producer refuses a message.
+async fn send_all(producer: &Producer, messages: Vec<Message>) -> Sent {
     let mut receipts = Vec::new();
     let mut refusal = None;
     for message in messages {
@@ -144,14 +168,14 @@ async fn send_all(producer: &Producer, messages: Vec<Message>) -> (u64, Vec<Publ
             }
         }
     }
-    let mut confirmed = 0;
-    let mut failures = Vec::new();
+    let mut sent = Sent::default();
     for receipt in receipts {
-        match receipt.await {
-            Ok(()) => confirmed += 1,
-            Err(error) => failures.push(error),
+        match receipt.confirmation().await {
+            Ok(confirmation) if confirmation.is_duplicate => sent.duplicates += 1,
+            Ok(_) => sent.stored += 1,
+            Err(error) => sent.failures.push(error),
         }
     }
-    failures.extend(refusal);
-    (confirmed, failures)
+    sent.failures.extend(refusal);
+    sent
 }

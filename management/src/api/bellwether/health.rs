@@ -37,13 +37,12 @@ async fn list(caller: Caller) -> Answer {
     // Containers open the metrics port for their probes, which deserves no permanent warning here.
     let ports = conditions.registered.open_ports.iter();
     let ports = open_ports::lines(ports.filter(|port| port.setting != open_ports::METRICS_SETTING));
-    let set_aside = view.leftovers.note();
     let retyped: Vec<String> = conditions.retyped_exchange_lines().collect();
     let paused = conditions.registered.paused.clone();
     let mut issues = view.issues();
     // The command line prints these notes below the issues.
     let notes =
-        moves.iter().map(replica_moves::describe).chain(ports).chain(retyped).chain(set_aside);
+        moves.iter().map(replica_moves::describe).chain(ports).chain(retyped).chain(view.notes());
     issues.extend(notes.map(|text| Issue {
         severity: Severity::Warning,
         text,

@@ -5,6 +5,7 @@ mod balance;
 mod browse;
 mod chosen;
 mod cluster;
+mod dependents;
 mod elections;
 mod explain;
 mod groups;
@@ -44,6 +45,7 @@ pub(super) fn routes() -> Vec<Route> {
         browse::routes(),
         chosen::routes(),
         cluster::routes(),
+        dependents::routes(),
         elections::routes(),
         explain::routes(),
         groups::routes(),

@@ -1,7 +1,7 @@
 //! Scheduled messages of a queue or a delayed exchange: listing, cancelling and releasing them.
 
 use axum::Json;
-use bellwether_client::admin::{Offset, ScheduledMessage};
+use bellwether_client::admin::{Offset, QueueId, ScheduledMessage};
 use bellwether_client::{ExchangeName, QueueName, Selection};
 use bellwether_protocol::delayed_exchange::delay_queue_of;
 use serde::Deserialize;
@@ -28,6 +28,8 @@ enum Holder {
 struct Order {
     message_id: Option<String>,
     offsets: Option<Vec<u64>>,
+    /// The `queue_id` of the listing that `offsets` come from.
+    queue_id: Option<String>,
     #[serde(default)]
     all: bool,
 }
@@ -62,7 +64,10 @@ fn routes_of(holder: Holder, [list_at, cancel_at, release_at]: [&'static str; 3]
         Route::get(list_at, list, "Count scheduled messages, and list them by due time")
             .query("after", json!("1700000000000-7"), "`next` of the previous page")
             .query("limit", json!(LIMIT_DEFAULT), "The number of messages, at most 100")
-            .returns(json!({ "total": 2, "items": [message], "next": "1700000000000-7" })),
+            .returns(json!({
+                "total": 2, "items": [message], "next": "1700000000000-7",
+                "queue_id": "6f0c1a52-5f0e-4c9c-9a0d-0e4d1c1b7a07",
+            })),
         Route::post(cancel_at, cancel, cancelling)
             .body(order.clone(), &[])
             .returns(json!({ "cancelled": 1 })),
@@ -78,7 +83,10 @@ async fn list(holder: Holder, caller: Caller, path: Segments, parameters: Parame
     let client = scope::client(&caller, &path).await?;
     let page = from_leader(queue.as_str(), scheduled::list(&client, &queue, after, limit)).await?;
     let next = page.next.map(|last| format!("{}-{}", last.due_ms, last.offset.0));
-    Ok(Json(json!({ "total": page.total, "items": page.entries, "next": next })))
+    let queue_id = page.queue.0.to_string();
+    Ok(Json(
+        json!({ "total": page.total, "items": page.entries, "next": next, "queue_id": queue_id }),
+    ))
 }
 
 async fn cancel(holder: Holder, caller: Caller, path: Segments, body: Fields) -> Answer {
@@ -116,10 +124,20 @@ fn parse_cursor(text: &str) -> Result<ScheduledMessage, ApiError> {
 
 /// An empty body must not select every message.
 fn selection(order: Order) -> Result<Selection, ApiError> {
+    let invalid = || ApiError::bad_request("'queue_id' comes from a listing, and needs 'offsets'");
+    let queue = order.queue_id.map(|id| id.parse().map(QueueId)).transpose();
+    let queue = queue.map_err(|_| invalid())?;
+    if queue.is_some() && order.offsets.is_none() {
+        return Err(invalid());
+    }
     match (order.message_id, order.offsets, order.all) {
         (Some(id), None, false) => Ok(Selection::MessageId(id)),
         (None, Some(offsets), false) => {
-            Ok(Selection::Offsets(offsets.into_iter().map(Offset).collect()))
+            let offsets = offsets.into_iter().map(Offset).collect();
+            Ok(match queue {
+                Some(queue) => Selection::Listed(queue, offsets),
+                None => Selection::Offsets(offsets),
+            })
         }
         (None, None, true) => Ok(Selection::All),
         _ => Err(ApiError::bad_request("give exactly one of 'message_id', 'offsets' and 'all'")),

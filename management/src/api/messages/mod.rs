@@ -9,7 +9,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bellwether_client::{Client, ErrorCode, Message, PublishError, SettleError};
+use bellwether_client::{Client, Confirmation, ErrorCode, Message, PublishError, SettleError};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -46,7 +46,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::post("/api/exchanges/{vhost}/{name}/publish", publish, publishing)
             .body(merge(message.clone(), json!({ "delay_ms": 0 })), &["routing_key", "payload"])
-            .returns(json!({ "routed": true })),
+            .returns(json!({ "routed": true, "duplicate": true })),
         Route::post("/api/queues/{vhost}/{name}/get", get, "Read or consume messages")
             .body(request, &["count", "ackmode"])
             .returns(json!([merge(message, received)])),
@@ -62,7 +62,10 @@ async fn publish(caller: Caller, path: Segments, body: Fields) -> Answer {
     }
     let message = with_schedule(message, &body)?;
     let routed = match send(&caller, &client, message).await? {
-        Ok(()) => true,
+        Ok(confirmation) if confirmation.is_duplicate => {
+            return Ok(Json(json!({ "routed": true, "duplicate": true })));
+        }
+        Ok(_) => true,
         Err(PublishError::Unroutable { .. } | PublishError::NoSuchQueue { .. }) => false,
         // The queue rejects publishes at its limit, which RabbitMQ reports like this.
         Err(PublishError::Refused { code: ErrorCode::QueueFull, message }) => {
@@ -104,20 +107,21 @@ async fn send(
     caller: &Caller,
     client: &Client,
     message: Message,
-) -> Result<Result<(), PublishError>, ApiError> {
+) -> Result<Result<Confirmation, PublishError>, ApiError> {
     let idle = caller.idle_producers(client.virtual_host());
     loop {
         let (producer, is_reused) = match idle.take() {
             Some(producer) => (producer, true),
             None => (client.producer().mandatory().fail_fast().start().await?, false),
         };
-        match producer.send_and_confirm(message.clone()).await {
+        let confirmed = async { producer.send(message.clone()).await?.confirmation().await }.await;
+        match confirmed {
             // The broker closed it while it was idle, and the message was not sent.
             Err(PublishError::Closed { .. }) if is_reused => {}
             Err(error) => return Ok(Err(error)),
-            Ok(()) => {
+            Ok(confirmation) => {
                 idle.put(producer);
-                return Ok(Ok(()));
+                return Ok(Ok(confirmation));
             }
         }
     }

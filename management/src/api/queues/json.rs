@@ -132,6 +132,9 @@ impl Presenter {
         out.field("message_bytes_ready", ready_bytes);
         out.field("message_bytes_unacknowledged", activity.bytes - ready_bytes);
         out.field("messages_dlx", activity.dead_letters_waiting);
+        if activity.dead_letters_dropped > 0 {
+            out.field("dead_letters_dropped", activity.dead_letters_dropped);
+        }
         if let Some(stats) = activity.kept {
             out.field("kept", kept::to_json(stats));
         }
@@ -237,6 +240,7 @@ pub(super) fn example() -> Value {
         dead_letters: options.dead_letters,
         lifetime: options.lifetime,
         policy: None,
+        consumer_timeout_ms: None,
     };
     let mut queue = QueueStats::new(VirtualHost::default(), summary);
     queue.state = QueueState::Running;

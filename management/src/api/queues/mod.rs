@@ -11,7 +11,7 @@ use tokio::time::{Duration, Instant, sleep};
 
 use self::json::{Presenter, declaration, example};
 use super::figures::{self, History};
-use super::input::{Fields, Parameters, Segments};
+use super::input::{Fields, Parameters, Segments, check_not_blank};
 use super::listing::Listing;
 use super::{Route, Status, Written, clients, put_status, scope};
 use crate::{ApiError, Caller};
@@ -38,6 +38,7 @@ pub(super) fn routes() -> Vec<Route> {
         route
             .lists(example())
             .query("leader", json!(1), "Only the queues that the broker with this id leads.")
+            .query("without_streams", json!(false), "Leave out streams.")
             .query("unhealthy", json!(false), "Only the queues whose `health` is not `running`.")
     });
     let reads = reads.chain([show.shows(example()).with_samples()]).map(|route| {
@@ -66,6 +67,7 @@ async fn list(caller: Caller, path: Segments, parameters: Parameters, listing: L
     query.virtual_host = scope::optional_host(&caller, &path).await?;
     query.name = listing.name.clone();
     query.unhealthy = parameters.flag("unhealthy")?;
+    query.without_streams = parameters.flag("without_streams")?;
     let broker = |id: u64| BrokerId(u32::try_from(id).unwrap_or(u32::MAX));
     query.leader = parameters.number("leader")?.map(broker);
     (query.sort, query.descending) = (window.sort, window.descending);
@@ -142,6 +144,9 @@ async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
     let (name, host) = (path.get("name"), client.virtual_host());
     let wanted = Queue::parse(name, host, body.with_default("durable", false).json())?;
     let existed = find(&client, name).await?.is_some();
+    if !existed {
+        check_not_blank("queue", name)?;
+    }
     match wanted.declare(&client).await {
         Ok(()) => Ok(put_status(!existed)),
         // The broker compares the arguments themselves, and AMQP compares what they mean.

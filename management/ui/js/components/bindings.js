@@ -3,7 +3,16 @@
 import { confirmUnbind } from "../forms/bindings.js";
 import { button } from "./blocks.js";
 import { actionColumn, table } from "./table.js";
-import { badge, chips, code, exchangeLink, muted, pairs, queueLink } from "./text.js";
+import {
+  badge,
+  chips,
+  code,
+  exchangeLink,
+  muted,
+  pairs,
+  queueLink,
+  withOuterSpaces,
+} from "./text.js";
 
 /** @import { Binding } from "../types.js" */
 
@@ -22,7 +31,7 @@ export function bindingTable(bindings, end, mayUnbind) {
         : { title: "To", cell: destination },
       {
         title: "Routing key",
-        cell: (one) => (one.routing_key ? code(one.routing_key) : muted("empty")),
+        cell: (one) => (one.routing_key ? code(withOuterSpaces(one.routing_key)) : muted("empty")),
       },
       {
         title: "Arguments",

@@ -13,6 +13,9 @@ import { prose } from "./text.js";
  * @import { Tone } from "./text.js"
  */
 
+/** The parameters of a search in a queue's messages, cleared. */
+export const NO_MESSAGE_SEARCH = { body: null, message_id: null, routing_key: null, header: null };
+
 /**
  * @param {Child} title
  * @param {{ above?: Child, below?: Child, actions?: Child }} [parts]
@@ -166,7 +169,7 @@ export function tabs(names, selected) {
     h(
       "a",
       {
-        href: hrefWith({ tab, from: null, q: null, page: null }),
+        href: hrefWith({ tab, from: null, q: null, page: null, ...NO_MESSAGE_SEARCH }),
         "aria-current": tab === selected && "page",
       },
       sentence(tab),

@@ -5,7 +5,7 @@ import { h } from "../core/dom.js";
 import { counted } from "../core/format.js";
 import { hasArguments } from "./bindings.js";
 import { icon } from "./icons.js";
-import { badge, code, exchangeLink, name, pairs, queueLink } from "./text.js";
+import { badge, code, exchangeLink, name, pairs, queueLink, withOuterSpaces } from "./text.js";
 
 /**
  * @import { Child } from "../core/dom.js"
@@ -81,7 +81,8 @@ function destinations(exchange, bindings, routing) {
     const entry = rows.get(id) ?? { type, name: destination, keys: [], matched: false };
     rows.set(id, entry);
     if (hasArguments(binding)) entry.keys.push(pairs(binding.arguments));
-    else if (exchange.type !== "fanout") entry.keys.push(code(routing_key || '""'));
+    else if (exchange.type !== "fanout")
+      entry.keys.push(code(withOuterSpaces(routing_key) || '""'));
   }
   return [...rows.values()];
 }

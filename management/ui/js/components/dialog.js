@@ -17,11 +17,14 @@ import { prose } from "./text.js";
  * @property {string} action The label of the submit button.
  * @property {(submission: Submission) => Promise<Child | false>} submit Returns a confirmation, or
  *   `false` to stay open. What it throws is shown in the dialog.
+ * @property {() => Promise<Child[]>} [warnings] Looks up what else the action affects. The action
+ *   waits until the user has seen the result.
  * @property {boolean} [danger] Focus starts on Cancel, so that Enter destroys nothing.
  * @property {boolean} [required] The dialog cannot be cancelled.
  */
 
 const TOAST_MS = 6000;
+const WARNINGS_TIMEOUT_MS = 10_000;
 let opened = 0;
 
 /** @param {DialogOptions} options */
@@ -63,6 +66,10 @@ class Dialog {
   #busy = false;
   /** @type {unknown} */
   #error = null;
+  /** @type {Child[]} */
+  #warnings = [];
+  /** @type {Promise<void> | null} */
+  #lookup = null;
 
   /** @param {DialogOptions} options */
   constructor(options) {
@@ -85,9 +92,30 @@ class Dialog {
     this.#draw();
     this.#draw();
     element.showModal();
+    if (this.#options.warnings) this.#lookup = this.#loadWarnings(this.#options.warnings);
     return new Promise((resolve) => {
       this.#closed.signal.addEventListener("abort", () => resolve(element.returnValue === "done"));
     });
+  }
+
+  /** @param {() => Promise<Child[]>} load */
+  async #loadWarnings(load) {
+    /** @type {Promise<never>} */
+    const timeout = new Promise((_, reject) => {
+      setTimeout(() => reject(new Error("The broker did not answer.")), WARNINGS_TIMEOUT_MS);
+    });
+    this.#warnings = await Promise.race([load(), timeout]).catch((/** @type {Error} */ error) => [
+      `It is unknown what else this affects: ${error.message}`,
+    ]);
+    this.#lookup = null;
+    this.#draw();
+  }
+
+  /** Waits for the warnings. False if the user has yet to see them, or has closed the dialog. */
+  async #mayProceed() {
+    if (!this.#lookup) return true;
+    await this.#lookup;
+    return this.#warnings.length === 0 && !this.#closed.signal.aborted;
   }
 
   #onClose() {
@@ -111,6 +139,7 @@ class Dialog {
       class: danger && "danger",
       "aria-disabled": this.#busy && "true",
     };
+    const warnings = this.#warnings.map((text) => notice("warning", h("p", null, text)));
     const handlers = {
       oninput: () => this.#draw(),
       onsubmit: (/** @type {Event} */ event) => this.#submit(event),
@@ -121,7 +150,7 @@ class Dialog {
         "form",
         handlers,
         h("h2.dialog-title", { id: this.#titleId }, title),
-        h("div.dialog-body.stack", null, body(this.#form())),
+        h("div.dialog-body.stack", null, body(this.#form()), warnings),
         h(
           "div.dialog-foot.stack",
           null,
@@ -145,11 +174,8 @@ class Dialog {
     const redraw = () => this.#draw();
     redraw();
     try {
-      const done = await this.#options.submit({
-        form: this.#form(),
-        redraw,
-        closed: this.#closed.signal,
-      });
+      const submission = { form: this.#form(), redraw, closed: this.#closed.signal };
+      const done = (await this.#mayProceed()) && (await this.#options.submit(submission));
       if (done !== false) this.#element.close("done");
       if (done) toast(done);
     } catch (error) {

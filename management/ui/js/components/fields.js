@@ -65,10 +65,27 @@ export function checkbox(label, name, checked, hint) {
   );
 }
 
+/** The name of a new object. A space at either end would make it look like another one. */
+export function newNameField() {
+  const title = "A name cannot begin or end with a space.";
+  return textField("Name", "name", { required: true, pattern: "\\S(.*\\S)?", title });
+}
+
 /** @param {string[]} vhosts */
 export function vhostField(vhosts) {
-  if (vhosts.length === 1) return h("input", { type: "hidden", name: "vhost", value: vhosts[0] });
-  return selectField("Virtual host", "vhost", vhosts, scope());
+  const choices = vhostChoices(vhosts);
+  if (choices.length === 1) return h("input", { type: "hidden", name: "vhost", value: choices[0] });
+  return selectField("Virtual host", "vhost", choices, scope());
+}
+
+/**
+ * Adds the switcher's virtual host, so that a form never falls back to another one. `vhosts` may be
+ * out of date, and the broker refuses what the user may not do there.
+ * @param {string[]} vhosts
+ */
+export function vhostChoices(vhosts) {
+  const selected = scope();
+  return selected === null || vhosts.includes(selected) ? vhosts : [...vhosts, selected];
 }
 
 /** @param {Child[]} content Fields that share a row where there is room. */

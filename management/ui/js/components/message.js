@@ -49,12 +49,19 @@ export function summary(message, checkbox) {
     muted(`#${message.offset}`),
     h("span.preview", null, preview(message)),
     chips(
+      message.state === "unacked" && badge("held by a consumer", "accent"),
+      message.state === "delayed" && badge(delayText(message), "accent"),
       message.death && badge(message.death.reason, "warning"),
       message.redelivered && badge("redelivered"),
     ),
     h("span.muted.number.roomy", null, bytes(message.bytes)),
     h("span.muted.number.roomy", null, `${age(message.time_ms)} ago`),
   );
+}
+
+/** @param {Message} message */
+function delayText({ requeues }) {
+  return requeues > 0 ? "waits for a retry" : "scheduled";
 }
 
 /**

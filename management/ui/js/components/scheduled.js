@@ -54,13 +54,13 @@ export function scheduledCard(holder, result) {
  * @param {Holder} holder
  * @param {ScheduledPage} page
  */
-function list(holder, { total, items, next }) {
+function list(holder, { total, items, next, queue_id }) {
   if (total === 0) {
     const text = "A message that is published with a delay or a due time waits here.";
     return empty("queue", "No scheduled messages", text);
   }
   return [
-    items.length > 0 ? messageTable(holder, items) : empty("queue", "No later messages"),
+    items.length > 0 ? messageTable(holder, items, queue_id) : empty("queue", "No later messages"),
     h(
       "div.card-foot.row.spread",
       null,
@@ -78,8 +78,9 @@ function list(holder, { total, items, next }) {
 /**
  * @param {Holder} holder
  * @param {ScheduledMessage[]} messages
+ * @param {string} queueId
  */
-function messageTable(holder, messages) {
+function messageTable(holder, messages, queueId) {
   return table(messages, (one) => [one.offset], [
     { title: "Due", cell: (one) => [dateTime(one.due_ms), h("div.hint", null, until(one.due_ms))] },
     {
@@ -100,8 +101,8 @@ function messageTable(holder, messages) {
     },
     { title: "Size", style: "number wide", cell: (one) => bytes(one.bytes) },
     actionColumn((one) => [
-      button("Release now", () => confirmOne(holder, "release", one), "small"),
-      button("Cancel", () => confirmOne(holder, "cancel", one), "small danger"),
+      button("Release now", () => confirmOne(holder, "release", one, queueId), "small"),
+      button("Cancel", () => confirmOne(holder, "cancel", one, queueId), "small danger"),
     ]),
   ]);
 }

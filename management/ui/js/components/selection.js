@@ -6,8 +6,8 @@ import { emit } from "../core/signals.js";
 /** @template T */
 export class RowSelection {
   #identify;
-  /** @type {Set<string>} */
-  #chosen = new Set();
+  /** @type {Map<string, T>} */
+  #chosen = new Map();
 
   /** @param {(row: T) => unknown[]} identify Values that tell a row from the others. */
   constructor(identify) {
@@ -20,8 +20,22 @@ export class RowSelection {
    */
   narrowTo(shown) {
     const rows = shown.filter((row) => this.#has(row));
-    this.#chosen = new Set(rows.map(this.#identify));
+    this.#chosen = new Map(rows.map((row) => [this.#identify(row), row]));
     return rows;
+  }
+
+  /**
+   * The selected rows of all pages, each as it was last shown.
+   * @param {T[]} shown
+   */
+  including(shown) {
+    for (const row of shown) if (this.#has(row)) this.#chosen.set(this.#identify(row), row);
+    return [...this.#chosen.values()];
+  }
+
+  clear() {
+    this.#chosen.clear();
+    emit("redraw");
   }
 
   /**
@@ -32,9 +46,9 @@ export class RowSelection {
   box(rows, label) {
     const current = rows.every((row) => this.#has(row));
     const onchange = () => {
-      for (const key of rows.map(this.#identify)) {
-        if (current) this.#chosen.delete(key);
-        else this.#chosen.add(key);
+      for (const row of rows) {
+        if (current) this.#chosen.delete(this.#identify(row));
+        else this.#chosen.set(this.#identify(row), row);
       }
       emit("redraw");
     };

@@ -179,11 +179,10 @@ function regexBox() {
  * @returns {Paged<T>}
  */
 export function localPage(all, nameOf) {
-  const text = parameter("q") ?? "";
   /** @type {RegExp} */
   let wanted;
   try {
-    wanted = new RegExp(usesRegex() ? text : text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "i");
+    wanted = searchPattern();
   } catch (error) {
     return invalidPage(all.length, error);
   }
@@ -192,6 +191,19 @@ export function localPage(all, nameOf) {
   const page = Math.max(1, Math.min(pages, Math.floor(Number(parameter("page"))) || 1));
   const items = found.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE);
   return { items, page, page_count: pages, filtered_count: found.length, total_count: all.length };
+}
+
+/**
+ * Whether the URL's search finds any of `names`. An invalid regular expression finds none.
+ * @param {string[]} names
+ */
+export function localMatches(names) {
+  return localPage(names, String).filtered_count > 0;
+}
+
+function searchPattern() {
+  const text = parameter("q") ?? "";
+  return new RegExp(usesRegex() ? text : text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "i");
 }
 
 let typing = 0;

@@ -1,7 +1,7 @@
 // Inline content: names, links to objects, badges and messages from the broker.
 
 import { h } from "../core/dom.js";
-import { plain } from "../core/format.js";
+import { literal } from "../core/format.js";
 import { href } from "../core/router.js";
 
 /**
@@ -17,7 +17,18 @@ export const DEFAULT_EXCHANGE = "amq.default";
  * @param {string} text
  */
 export function name(text) {
-  return h("bdi", null, text);
+  return h("bdi", null, withOuterSpaces(text));
+}
+
+/**
+ * Shows the spaces at the ends of a name or a key, which would be invisible.
+ * @param {string} text
+ */
+export function withOuterSpaces(text) {
+  const [start, end] = [text.length - text.trimStart().length, text.trimEnd().length];
+  if (end === 0) return "␣".repeat(text.length);
+  const mark = (/** @type {string} */ spaces) => spaces.replace(/\p{Zs}/gu, "␣");
+  return mark(text.slice(0, start)) + text.slice(start, end) + mark(text.slice(end));
 }
 
 /**
@@ -66,7 +77,8 @@ export function code(text) {
  * @param {Record<string, unknown> | undefined} values
  */
 export function pairs(values) {
-  return chips(Object.entries(values ?? {}).map(([key, value]) => code(`${key}: ${plain(value)}`)));
+  const each = Object.entries(values ?? {});
+  return chips(each.map(([key, value]) => code(`${withOuterSpaces(key)}: ${literal(value)}`)));
 }
 
 /**

@@ -1,23 +1,26 @@
 // ZooKeeper's state, as each broker sees it.
 
+import { h } from "../core/dom.js";
 import { count, duration, UNKNOWN } from "../core/format.js";
-import { card } from "./blocks.js";
+import { card, cardBody } from "./blocks.js";
 import { table } from "./table.js";
 import { badge, name } from "./text.js";
 
-/** @import { Broker } from "../types.js" */
+/** @import { Broker, Cluster } from "../types.js" */
 
 /**
  * A standalone broker and a development cluster have no ZooKeeper, and so no card.
- * @param {Broker[]} brokers
+ * @param {Cluster} cluster
  */
-export function zooKeeperCard(brokers) {
+export function zooKeeperCard({ brokers, zookeeper: ensemble }) {
   const sessions = brokers.flatMap((broker) => broker.zookeeper ?? []);
   if (sessions.length === 0) return null;
   const isReachable = sessions.some((session) => session.connected);
+  const reachable = ensemble?.warning ? badge("Degraded", "warning") : badge("Reachable", "good");
   return card(
     "ZooKeeper",
-    isReachable ? badge("Reachable", "good") : badge("Unreachable", "critical"),
+    isReachable ? reachable : badge("Unreachable", "critical"),
+    ensemble && cardBody(h("p", null, ensemble.summary)),
     table(brokers, (one) => [String(one.id)], [
       { title: "Broker", cell: (one) => `Broker ${one.id}` },
       { title: "Session", cell: sessionBadge },

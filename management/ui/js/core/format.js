@@ -87,6 +87,25 @@ export function plain(value) {
   return typeof value === "string" && value !== "" ? value : JSON.stringify(value);
 }
 
+/**
+ * A value as a form reads it. Text is quoted if it could pass for a number or for other text.
+ * @param {unknown} value
+ */
+export function literal(value) {
+  const isBare = typeof value === "string" && value === value.trim() && !isJson(value);
+  return isBare ? plain(value) : JSON.stringify(value);
+}
+
+/** @param {string} text */
+export function isJson(text) {
+  try {
+    JSON.parse(text);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
 /** @param {string} text */
 export function sentence(text) {
   return text.charAt(0).toUpperCase() + text.slice(1);

@@ -83,9 +83,18 @@ export function permittedVhosts(kind) {
 }
 
 /**
+ * Whether the user has this permission on any name, as an action needs for its other end.
+ * @param {keyof Access} kind
+ * @param {string} vhost
+ */
+export function mayAny(kind, vhost) {
+  return session?.unrestricted === true || permittedVhosts(kind).includes(vhost);
+}
+
+/**
  * @param {string} vhost
  * @param {string} name
- * @param {AbortSignal} signal
+ * @param {AbortSignal | null} signal
  * @returns {Promise<Access>}
  */
 export function loadAccess(vhost, name, signal) {

@@ -10,7 +10,7 @@ import {
   selectField,
   textField,
 } from "../components/fields.js";
-import { code, name } from "../components/text.js";
+import { code, name, pairs, withOuterSpaces } from "../components/text.js";
 import { api, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { nameField } from "./suggestions.js";
@@ -73,6 +73,7 @@ export function confirmUnbind({
   destination_type,
   routing_key,
   properties_key,
+  arguments: values,
 }) {
   openDialog({
     title: "Remove this binding?",
@@ -84,7 +85,8 @@ export function confirmUnbind({
         " will no longer receive the messages of ",
         h("strong", null, name(source)),
         " that match it",
-        routing_key && [" (", code(routing_key), ")"],
+        routing_key && [" (", code(withOuterSpaces(routing_key)), ")"],
+        Object.keys(values).length > 0 && [" with ", pairs(values)],
         ".",
       ),
     action: "Unbind",

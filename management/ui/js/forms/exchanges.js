@@ -1,13 +1,22 @@
 // Dialogs that declare and delete an exchange.
 
 import { openDialog } from "../components/dialog.js";
-import { checkbox, more, read, selectField, textField, vhostField } from "../components/fields.js";
+import {
+  checkbox,
+  more,
+  newNameField,
+  read,
+  selectField,
+  textField,
+  vhostField,
+} from "../components/fields.js";
 import { name } from "../components/text.js";
-import { api, send } from "../core/api.js";
+import { api, refuseExisting, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { navigate } from "../core/router.js";
 import { permittedVhosts } from "../core/session.js";
 import { cacheFields, DEDUPLICATION_TYPE, readDeduplication } from "./deduplication.js";
+import { exchangeWarnings } from "./dependents.js";
 import { amount } from "./queues.js";
 
 /** @import { Exchange } from "../types.js" */
@@ -36,7 +45,7 @@ export function openNewExchange() {
   openDialog({
     title: "New exchange",
     body: (form) => [
-      textField("Name", "name", { required: true }),
+      newNameField(),
       vhostField(permittedVhosts("configure")),
       typeFields(form),
       more(
@@ -58,7 +67,9 @@ export function openNewExchange() {
         read(form, "name"),
         read(form, "alternate"),
       ];
-      await send("PUT", api("exchanges", vhost, exchange), {
+      const path = api("exchanges", vhost, exchange);
+      await refuseExisting(path, "An exchange with this name already exists.");
+      await send("PUT", path, {
         type: read(form, "type"),
         durable: true,
         internal: form.has("internal"),
@@ -116,6 +127,7 @@ export function confirmDeleteExchange(exchange, bindings) {
             ". Each is dropped when it is due, unless the exchange exists again by then.",
           ],
       ),
+    warnings: () => exchangeWarnings(exchange),
     action: "Delete exchange",
     danger: true,
     submit: async () => {

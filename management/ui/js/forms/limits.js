@@ -1,7 +1,7 @@
 // Dialogs that set and remove a limit of a virtual host or a user.
 
 import { confirmWarnings, openDialog } from "../components/dialog.js";
-import { fields, read, selectField, textField } from "../components/fields.js";
+import { fields, read, selectField, textField, vhostChoices } from "../components/fields.js";
 import { name } from "../components/text.js";
 import { api, get, send } from "../core/api.js";
 import { h } from "../core/dom.js";
@@ -61,7 +61,7 @@ async function mayReplace({ kind, owner, key, value }) {
 /** @param {Limit["kind"]} kind */
 function ownerField(kind) {
   if (kind === "user") return textField("User", "owner", { required: true });
-  return selectField("Virtual host", "owner", visibleVhosts(), scope());
+  return selectField("Virtual host", "owner", vhostChoices(visibleVhosts()), scope());
 }
 
 /** @param {Limit} limit */

@@ -3,6 +3,7 @@
 import { openDialog } from "../components/dialog.js";
 import {
   fields,
+  newNameField,
   pairsField,
   read,
   readPairs,
@@ -59,7 +60,7 @@ function openNew(component, body, readValue) {
   openDialog({
     title: `New ${noun}`,
     body: () => [
-      fields(textField("Name", "name", { required: true }), vhostField(linkVhosts())),
+      fields(newNameField(), vhostField(linkVhosts())),
       body(),
       has("administrator") &&
         textField("Owner", "owner", {}, "The user whose permissions apply here, if not you."),

@@ -1,23 +1,11 @@
-// Saving chosen messages to a file, and publishing such a file again.
+// Saving chosen messages to a file.
 
-import { notice } from "../components/blocks.js";
-import { openDialog, showFailure, toast } from "../components/dialog.js";
-import { field } from "../components/fields.js";
-import { name } from "../components/text.js";
+import { showFailure, toast } from "../components/dialog.js";
 import { api, send } from "../core/api.js";
-import { h } from "../core/dom.js";
 import { saveFile } from "../core/download.js";
-import { count, counted } from "../core/format.js";
+import { counted } from "../core/format.js";
 
-/**
- * @import { Submission } from "../components/dialog.js"
- * @import { Address, Chosen, ExportStep, ImportReport, Named } from "../types.js"
- */
-
-const FILE_BYTES_MAX = 256 * 1024 * 1024;
-/** The limits of one request. A longer line gets a request of its own. */
-const REQUEST_LINES = 1000;
-const REQUEST_LETTERS = 4 * 1024 * 1024;
+/** @import { Address, Chosen, ExportStep, Named } from "../types.js" */
 
 /**
  * @param {Named} queue
@@ -82,85 +70,4 @@ export async function exportLines(queue, { basis, offsets }) {
  */
 export function saveLines(fileName, lines) {
   saveFile(fileName, new Blob(lines, { type: "application/jsonl" }));
-}
-
-/** @param {Named} queue */
-export function openPublishFile(queue) {
-  const progress = { published: 0 };
-  openDialog({
-    title: ["Publish saved messages to ", name(queue.name)],
-    body: () => [
-      h(
-        "p",
-        null,
-        "The messages go to the end of this queue only, with their properties and headers.",
-      ),
-      field("File", h("input", { type: "file", name: "file", required: true })),
-      progress.published > 0 &&
-        notice(
-          "accent",
-          `Published ${count(progress.published)} so far. Close this dialog to stop.`,
-        ),
-    ],
-    action: "Publish messages",
-    submit: async (submission) => {
-      const done = () => `Published ${counted(progress.published, "message")}`;
-      try {
-        await publishFile(queue, submission, progress);
-        return `${done()}.`;
-      } catch (error) {
-        if (progress.published === 0 || !(error instanceof Error)) throw error;
-        throw new Error(`${done()}, then: ${error.message}`);
-      } finally {
-        progress.published = 0;
-      }
-    },
-  });
-}
-
-/**
- * @param {Named} queue
- * @param {Submission} submission
- * @param {{ published: number }} progress
- */
-async function publishFile(queue, { form, redraw, closed }, progress) {
-  const file = /** @type {File} */ (form.get("file"));
-  if (file.size > FILE_BYTES_MAX)
-    throw new Error("The file is over 256 MiB. Use `bellwether publish` for it.");
-  /** @type {string | null} */
-  let warning = null;
-  for (const lines of batches(await file.text())) {
-    if (closed.aborted) break;
-    /** @type {ImportReport} */
-    const report = await send("POST", pathOf(queue, "import"), { lines: lines.join("\n") });
-    progress.published += report.published;
-    warning ??= report.warning;
-    const unknown = report.unknown > 0 && `${count(report.unknown)} more may have been published.`;
-    if (report.error || unknown)
-      throw new Error([report.error, unknown].filter(Boolean).join(". "));
-    redraw();
-  }
-  if (warning) showFailure("Published with a warning", warning);
-}
-
-/** @param {string} text */
-function* batches(text) {
-  const lines = text.split("\n").filter((line) => line.trim() !== "");
-  if (lines.length === 0) throw new Error("The file holds no messages.");
-  /** @type {string[]} */
-  let batch = [];
-  let letters = 0;
-  for (const line of lines) {
-    if (
-      batch.length === REQUEST_LINES ||
-      (letters > 0 && letters + line.length > REQUEST_LETTERS)
-    ) {
-      yield batch;
-      batch = [];
-      letters = 0;
-    }
-    batch.push(line);
-    letters += line.length;
-  }
-  yield batch;
 }

@@ -1,7 +1,7 @@
 // Dialogs that declare and delete a partitioned stream.
 
 import { openDialog } from "../components/dialog.js";
-import { fields, read, textField, vhostField } from "../components/fields.js";
+import { fields, newNameField, read, textField, vhostField } from "../components/fields.js";
 import { name } from "../components/text.js";
 import { api, send } from "../core/api.js";
 import { h } from "../core/dom.js";
@@ -16,7 +16,7 @@ export function openNewPartitioned() {
   openDialog({
     title: "New partitioned stream",
     body: () => [
-      textField("Name", "name", { required: true }),
+      newNameField(),
       vhostField(permittedVhosts("configure")),
       textField(
         "Partitions",

@@ -1,8 +1,10 @@
 // Dialogs that create, change and delete a policy or an operator policy.
 
+import { acceptsDeadLetterExchange } from "../components/dead-letters.js";
 import { confirmWarnings, openDialog } from "../components/dialog.js";
 import {
   fields,
+  newNameField,
   pairsField,
   read,
   readPairs,
@@ -17,7 +19,7 @@ import { has, permittedVhosts, visibleVhosts } from "../core/session.js";
 import { deduplicationFields, editedKeys, readDeduplication } from "./deduplication.js";
 import { OPTIONS, optionFields, readOptions } from "./queues.js";
 
-/** @import { Policy, PolicyPreview } from "../types.js" */
+/** @import { Arguments, Policy, PolicyPreview } from "../types.js" */
 
 const QUEUE_TARGETS = ["queues", "classic_queues", "quorum_queues", "streams"];
 
@@ -52,7 +54,7 @@ export function openPolicy(kind, policy) {
   openDialog({
     title: policy ? [`Edit ${kind.noun} `, name(policy.name)] : `New ${kind.noun}`,
     body: (form) => [
-      !policy && fields(textField("Name", "name", { required: true }), vhostField(policyVhosts())),
+      !policy && fields(newNameField(), vhostField(policyVhosts())),
       definitionFields(kind, form, policy),
     ],
     action: `Save ${kind.noun}`,
@@ -72,6 +74,8 @@ export function openPolicy(kind, policy) {
         },
         bellwether_native: policy?.bellwether_native,
       };
+      const { "dead-letter-exchange": exchange } = /** @type {Arguments} */ (body.definition);
+      if (!(await acceptsDeadLetterExchange(vhost, exchange))) return false;
       const warnings = await previewWarnings(kind, [vhost, title], body);
       const question = [`Save ${kind.noun} `, name(title), "?"];
       if (warnings.length > 0 && !(await confirmWarnings(question, warnings, "Save anyway")))
@@ -130,7 +134,7 @@ function definitionFields(kind, form, policy) {
     h(
       "p.hint",
       null,
-      "A lower limit or TTL applies at once, and can drop messages that are already queued.",
+      "A lower length limit applies at once, and can drop messages that are already queued. Those messages keep their TTL.",
     ),
   ];
 }

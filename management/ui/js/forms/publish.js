@@ -73,12 +73,17 @@ export function openPublish(vhost, exchange, { queue, isDelayed } = {}) {
       const schedule = readSchedule(form);
       // Without this header the message would wait in its queues, and not in the exchange.
       const headers = isDelayed && schedule ? { "x-delay": delayOf(schedule) } : {};
-      /** @type {{ routed: boolean }} */
-      const { routed } = await send("POST", path, {
+      /** @type {{ routed: boolean, duplicate?: boolean }} */
+      const { routed, duplicate } = await send("POST", path, {
         ...message(form, queue ?? read(form, "routing_key"), headers),
         ...schedule,
       });
       if (!routed) throw new Error("The message reached no queue, so it was not stored.");
+      if (duplicate) {
+        throw new Error(
+          "The message was dropped as a duplicate, because an earlier one had the same deduplication key.",
+        );
+      }
       return `${schedule ? "Scheduled" : "Published"}. The broker has confirmed the message.`;
     },
   });

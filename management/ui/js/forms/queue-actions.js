@@ -5,6 +5,7 @@ import { muted, name } from "../components/text.js";
 import { api, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, counted, sentence } from "../core/format.js";
+import { queueWarnings } from "./dependents.js";
 import { deletedMessages, storedMessages } from "./queues.js";
 
 /** @import { ActionResult, Queue } from "../types.js" */
@@ -38,8 +39,9 @@ export function canPause(queue) {
 /**
  * @param {keyof typeof ACTIONS} action
  * @param {Queue[]} queues
+ * @param {() => void} [onAnswer] Runs once the broker has answered.
  */
-export function confirmAction(action, queues) {
+export function confirmAction(action, queues, onAnswer) {
   const { done, danger, text } = ACTIONS[action];
   // A second attempt must not purge again what the first one has purged.
   let left = queues;
@@ -49,6 +51,7 @@ export function confirmAction(action, queues) {
       const lines = left.map((queue) => line(queue, action === "delete"));
       return [h("p", null, text), h("ul.body", { tabindex: 0 }, lines)];
     },
+    ...(action === "delete" && { warnings: () => queueWarnings(queues) }),
     action: sentence(action),
     danger,
     submit: async () => {
@@ -63,6 +66,7 @@ export function confirmAction(action, queues) {
         action,
         queues: targets,
       });
+      onAnswer?.();
       left = left.filter((_, index) => results[index]?.outcome !== "done");
       const summary = `${done} ${counted(queues.length - left.length, "queue")}.`;
       if (left.length === 0) return summary;

@@ -1,10 +1,12 @@
 // Dialogs that declare, purge and delete a queue.
 
+import { acceptsDeadLetterExchange } from "../components/dead-letters.js";
 import { openDialog } from "../components/dialog.js";
 import {
   checkbox,
   fields,
   more,
+  newNameField,
   pairsField,
   read,
   readPairs,
@@ -13,12 +15,13 @@ import {
   vhostField,
 } from "../components/fields.js";
 import { name } from "../components/text.js";
-import { api, send } from "../core/api.js";
+import { api, refuseExisting, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { counted } from "../core/format.js";
 import { navigate } from "../core/router.js";
 import { permittedVhosts } from "../core/session.js";
 import { deduplicationFields, readDeduplication } from "./deduplication.js";
+import { queueWarnings } from "./dependents.js";
 
 /**
  * @import { Figure } from "../core/format.js"
@@ -94,7 +97,7 @@ export function openNewQueue() {
   openDialog({
     title: "New queue",
     body: (form) => [
-      textField("Name", "name", { required: true }),
+      newNameField(),
       vhostField(permittedVhosts("configure")),
       groupFields(form),
       deduplicationFields(form),
@@ -114,6 +117,7 @@ export function openNewQueue() {
       const type = read(form, "type") !== "" && { "x-queue-type": read(form, "type") };
       const age = read(form, "max_age") !== "" && { "x-max-age": read(form, "max_age") };
       const others = readPairs(read(form, "arguments"));
+      /** @type {Arguments} */
       const all = {
         ...readOptions(form, "x-"),
         ...single,
@@ -123,7 +127,11 @@ export function openNewQueue() {
         ...readDeduplication(form, "x-"),
         ...others,
       };
-      await send("PUT", api("queues", vhost, queue), { durable: true, arguments: all });
+      const path = api("queues", vhost, queue);
+      // A second declaration succeeds without applying the options that it does not compare.
+      await refuseExisting(`${path}?allow_unknown=true`, "A queue with this name already exists.");
+      if (!(await acceptsDeadLetterExchange(vhost, all["x-dead-letter-exchange"]))) return false;
+      await send("PUT", path, { durable: true, arguments: all });
       navigate(["queues", vhost, queue]);
       return ["Queue ", name(queue), " is ready."];
     },
@@ -225,6 +233,7 @@ export function confirmDeleteQueue(queue) {
         amount(queue.consumers, "consumer"),
         ".",
       ),
+    warnings: () => queueWarnings([queue]),
     action: "Delete queue",
     danger: true,
     submit: async () => {

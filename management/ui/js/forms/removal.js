@@ -20,6 +20,9 @@ import { amount } from "./queues.js";
  * @typedef {Map<number, Blob>} Copy The saved lines by offset.
  */
 
+/** No dialog covers the button yet, so a double click would open two. */
+let isPreviewing = false;
+
 /**
  * Asks the broker what it would remove, and then the user.
  * @param {Named} queue
@@ -27,9 +30,12 @@ import { amount } from "./queues.js";
  */
 export async function confirmRemove(queue, chosen) {
   const address = addressOf(chosen);
+  if (isPreviewing) return;
+  isPreviewing = true;
   const preview = await remove(queue, address, true).catch((error) =>
     showFailure("Nothing was removed", error),
   );
+  isPreviewing = false;
   if (!preview) return;
   const skipped = `Held by a consumer or already gone: ${counted(preview.skipped, "message")}.`;
   openDialog({

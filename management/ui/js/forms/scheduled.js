@@ -12,7 +12,7 @@ import { amount } from "./queues.js";
  * @import { Child } from "../core/dom.js"
  * @import { Holder, ScheduledMessage } from "../types.js"
  * @typedef {keyof typeof CHANGES} Change
- * @typedef {{ message_id: string } | { offsets: number[] } | { all: true }} Selection
+ * @typedef {{ message_id: string } | { offsets: number[], queue_id: string } | { all: true }} Selection
  */
 
 // A dialog's own Cancel button closes it, so the dialogs that cancel messages say "Remove".
@@ -25,14 +25,15 @@ const CHANGES = {
  * @param {Holder} holder
  * @param {Change} change
  * @param {ScheduledMessage} message
+ * @param {string} queue_id In a queue that was declared again, the offset names another message.
  */
-export function confirmOne(holder, change, { offset, message_id, due_ms }) {
+export function confirmOne(holder, change, { offset, message_id, due_ms }, queue_id) {
   const what = [
     "message ",
     h("strong", null, message_id === null ? `#${offset}` : name(message_id)),
     `, which is due on ${dateTime(due_ms)}`,
   ];
-  confirm(holder, change, "this message", what, { offsets: [offset] });
+  confirm(holder, change, "this message", what, { offsets: [offset], queue_id });
 }
 
 /**

@@ -5,6 +5,7 @@ import { openDialog } from "../components/dialog.js";
 import {
   checkbox,
   fields,
+  newNameField,
   read,
   selectField,
   textField,
@@ -14,6 +15,7 @@ import { name } from "../components/text.js";
 import { api, refuseExisting, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { userName, visibleVhosts } from "../core/session.js";
+import { ownerWarnings } from "./dependents.js";
 import { amount } from "./queues.js";
 
 /** @import { Permission, User } from "../types.js" */
@@ -31,7 +33,7 @@ export function openUser(user) {
   openDialog({
     title: user ? ["Edit user ", name(user.name)] : "New user",
     body: () => [
-      !user && textField("Name", "name", { required: true }),
+      !user && newNameField(),
       textField(
         "Password",
         "password",
@@ -54,7 +56,8 @@ export function openUser(user) {
       const kept = user?.tags.filter((tag) => !Object.hasOwn(TAGS, tag)) ?? [];
       const tags = [...Object.keys(TAGS).filter((tag) => form.has(tag)), ...kept];
       if (!user) await refuseExisting(api("users", title), "A user with this name already exists.");
-      await send("PUT", api("users", title), {
+      // The user may have been deleted since this dialog was opened.
+      await send("PUT", api("users", title) + (user ? "?must_exist=true" : ""), {
         tags,
         password: read(form, "password") || undefined,
       });
@@ -80,6 +83,7 @@ export function confirmDeleteUser(user, vhosts) {
       ),
       user.name === userName() && notice("warning", "You are logged in as this user."),
     ],
+    warnings: () => ownerWarnings(user.name),
     action: "Delete user",
     danger: true,
     submit: async () => {
@@ -153,6 +157,7 @@ export function confirmRevoke({ user, vhost }) {
         h("strong", null, name(vhost)),
         ", on open connections too.",
       ),
+    warnings: () => ownerWarnings(user, vhost),
     action: "Revoke",
     danger: true,
     submit: async () => {

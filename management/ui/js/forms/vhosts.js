@@ -1,7 +1,7 @@
 // Dialogs that create and delete a virtual host.
 
 import { openDialog } from "../components/dialog.js";
-import { read, textField } from "../components/fields.js";
+import { newNameField, read, textField } from "../components/fields.js";
 import { name } from "../components/text.js";
 import { api, refuseExisting, send } from "../core/api.js";
 import { h } from "../core/dom.js";
@@ -13,10 +13,7 @@ import { amount, storedMessages } from "./queues.js";
 export function openNewVhost() {
   openDialog({
     title: "New virtual host",
-    body: () => [
-      textField("Name", "name", { required: true }),
-      textField("Description", "description"),
-    ],
+    body: () => [newNameField(), textField("Description", "description")],
     action: "Create virtual host",
     submit: async ({ form }) => {
       const path = api("vhosts", read(form, "name"));

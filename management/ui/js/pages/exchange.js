@@ -24,7 +24,7 @@ import { h } from "../core/dom.js";
 import { counted } from "../core/format.js";
 import { page } from "../core/page.js";
 import { href } from "../core/router.js";
-import { loadAccess, permittedVhosts } from "../core/session.js";
+import { loadAccess, mayAny, permittedVhosts } from "../core/session.js";
 import { emit } from "../core/signals.js";
 import { openBind } from "../forms/bindings.js";
 import { confirmDeleteExchange, DELAYED_TYPE } from "../forms/exchanges.js";
@@ -48,7 +48,11 @@ export function exchangePage(vhost, exchange) {
   const tester = new RoutingTester(vhost, exchange);
   return page(
     exchange,
-    (signal) => load(vhost, exchange, signal),
+    (signal) => {
+      // The answer depends on bindings that this page does not show.
+      tester.repeat();
+      return load(vhost, exchange, signal);
+    },
     (data) => view(data, tester),
   );
 }
@@ -107,14 +111,18 @@ function view({ exchange, access, outgoing, incoming, scheduled }, tester) {
     figures(exchange),
     deduplicationCard(exchange.deduplication, exchange.arguments, "x-"),
     scheduled && scheduledCard({ kind: "exchanges", vhost, name: exchange.name }, scheduled),
-    card("Where would a message go?", hint, cardBody(tester.view(outgoing.items))),
+    card("Where would a message go?", hint, cardBody(tester.view())),
     card("Bindings", null, picture(exchange, outgoing, tester)),
     outgoing.total_count > 0 &&
       pagedCard(outgoing, { noun: "bindings", whenEmpty: null }, (rows) =>
-        bindingTable(rows, "destination", access.read),
+        bindingTable(rows, "destination", access.read && mayAny("write", vhost)),
       ),
     incoming.length > 0 &&
-      card("Receives from", null, bindingTable(incoming, "source", access.write)),
+      card(
+        "Receives from",
+        null,
+        bindingTable(incoming, "source", access.write && mayAny("read", vhost)),
+      ),
   ];
 }
 
@@ -151,7 +159,9 @@ function actions(exchange, may, bindings) {
   const publish = () => openPublish(vhost, name, { isDelayed: exchange.type === DELAYED_TYPE });
   return [
     may.write && !exchange.internal && button("Publish", publish, "primary"),
-    may.read && button("Add binding", () => openBind(vhost, { source: name })),
+    may.read &&
+      mayAny("write", vhost) &&
+      button("Add binding", () => openBind(vhost, { source: name })),
     may.configure &&
       !name.startsWith("amq.") &&
       button("Delete", () => confirmDeleteExchange(exchange, bindings), "danger"),
@@ -187,7 +197,6 @@ class RoutingTester {
   /** @type {RoutingTest | Error | null} */
   #result = null;
   #timer = 0;
-  #bindings = "";
 
   /**
    * @param {string} vhost
@@ -202,11 +211,11 @@ class RoutingTester {
     return this.#result instanceof Error ? null : (this.#result?.steps[0] ?? null);
   }
 
-  /** @param {Binding[]} bindings The test is repeated when they change. */
-  view(bindings) {
-    const signature = JSON.stringify(bindings);
-    if (signature !== this.#bindings && this.#form) this.#schedule(this.#form);
-    this.#bindings = signature;
+  repeat() {
+    if (this.#form) this.#schedule(this.#form);
+  }
+
+  view() {
     const test = (/** @type {Event & { currentTarget: HTMLFormElement }} */ event) => {
       event.preventDefault();
       this.#schedule(new FormData(event.currentTarget));

@@ -72,16 +72,25 @@ function view({ limits, policies }) {
 /** @param {Limit[]} rows */
 function limitTable(rows) {
   return table(rows, (one) => [one.kind, one.owner, one.key], [
-    { title: "Name", cell: (one) => h("strong", null, name(one.owner)) },
+    {
+      title: "Name",
+      cell: (one) => [h("strong", null, name(one.owner)), h("div.hint.phone", null, one.key)],
+    },
     { title: "Kind", style: "roomy", cell: (one) => KINDS[one.kind].noun },
-    { title: "Limit", cell: (one) => code(one.key) },
-    { title: "Used", style: "number", cell: (one) => [warning(one), " ", amount(one, one.used)] },
-    { title: "Maximum", style: "number", cell: (one) => amount(one, one.value) },
+    { title: "Limit", style: "roomy", cell: (one) => code(one.key) },
+    { title: "Used", style: "number", cell: usage },
+    { title: "Maximum", style: "number roomy", cell: (one) => amount(one, one.value) },
     actionColumn((one) => [
       button("Edit", () => openLimit(one.kind, one), "small"),
       button("Remove", () => confirmRemoveLimit(one), "small danger"),
     ]),
   ]);
+}
+
+/** @param {Limit} limit */
+function usage(limit) {
+  const maximum = h("div.hint.phone", null, "of ", amount(limit, limit.value));
+  return [warning(limit), " ", amount(limit, limit.used), maximum];
 }
 
 /**

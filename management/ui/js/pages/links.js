@@ -61,7 +61,7 @@ function linkTable(rows) {
     { title: "From", style: "roomy", cell: (one) => end(one.source) },
     { title: "To", style: "roomy", cell: (one) => end(one.target) },
     { title: "State", cell: state },
-    { title: "Rate", style: "number", cell: (one) => rate(one.rate) },
+    { title: "Rate", style: "number roomy", cell: (one) => rate(one.rate) },
     {
       title: "Backlog",
       style: "number",

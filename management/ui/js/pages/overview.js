@@ -3,10 +3,11 @@
 import { card, empty, heading, loaded, notice, tiles } from "../components/blocks.js";
 import { historyCharts, historyQuery, rangeSelector } from "../components/history.js";
 import { icon } from "../components/icons.js";
+import { issueRow, loadIssues } from "../components/issues.js";
 import { loadResources, resourcesCard } from "../components/resources.js";
 import { figure, oldest, rateAndTotal, vhostColumn } from "../components/shared.js";
 import { table } from "../components/table.js";
-import { exchangeLink, muted, name, prose, queueLink } from "../components/text.js";
+import { exchangeLink, muted, name, queueLink } from "../components/text.js";
 import { ApiError, api, attempt, get } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, counted, rate, UNKNOWN } from "../core/format.js";
@@ -35,11 +36,13 @@ export function overviewPage() {
 /** @param {AbortSignal} signal */
 async function load(signal) {
   const longest = { page: 1, page_size: EXAMINED, sort: "messages_ready", sort_reverse: "true" };
+  // A stream keeps the messages that have been read, so its length is no backlog.
+  const backlogs = { ...longest, without_streams: "true" };
   /** @type {[Overview, Paged<Queue> | ApiError, Issue[] | ApiError, Resources | false]} */
   const [totals, queues, issues, resources] = await Promise.all([
     loadTotals(signal),
-    attempt(get(api("queues", scope()), signal, longest)),
-    attempt(has("monitoring") ? get(api("bellwether", "issues"), signal) : loadUnhealthy(signal)),
+    attempt(get(api("queues", scope()), signal, backlogs)),
+    attempt(has("monitoring") ? loadIssues(signal) : loadUnhealthy(signal)),
     has("monitoring") && loadResources(signal),
   ]);
   return { totals, queues, issues, resources };
@@ -117,10 +120,10 @@ function attention(issues, queues, dropping) {
 
 /** @param {Queue[]} queues */
 function backlogIssues(queues) {
-  // A stream keeps the messages that have been read, and a delayed message may be the oldest one.
-  const waiting = queues.filter((one) => one.type !== "stream" && one.messages_ready);
+  const waiting = queues.filter((one) => one.messages_ready);
   const idle = waiting.filter((queue) => queue.consumers === 0);
   const isOld = (/** @type {Queue} */ queue) => (queue.head_message_age ?? 0) > OLD_SECONDS;
+  // A delayed message may be the oldest one.
   const slow = waiting.filter(
     (queue) => queue.consumers && !queue.messages_delayed && isOld(queue),
   );
@@ -137,22 +140,6 @@ function backlogIssues(queues) {
  */
 function warning(text, queues) {
   return { severity: "warning", text, count: queues.length, queues: queues.slice(0, NAMED) };
-}
-
-/** @param {Issue} issue */
-function issueRow({ severity, text, count: total, queues }) {
-  const links = queues.map((queue, index) => [
-    index === 0 ? muted(" — ") : ", ",
-    queueLink(queue.vhost, queue.name),
-    queue.vhost !== scope() && muted(" in ", name(queue.vhost)),
-  ]);
-  const rest = total > queues.length && muted(" and more");
-  return h(
-    "li.issue",
-    { class: severity },
-    icon(severity),
-    h("p", null, h("span.for-readers", null, `${severity}: `), prose(text), links, rest),
-  );
 }
 
 /** @param {Dropping} exchange */
@@ -205,7 +192,8 @@ function figures({ queue_totals, object_totals, message_stats, unanswered_nodes 
 }
 
 /** @param {Paged<Queue>} queues */
-function longestQueues({ items }) {
+function longestQueues({ items, total_count }) {
+  if (items.length === 0 && total_count > 0) return empty("queue", "There are only streams");
   if (items.length === 0) {
     const start = h("a.button", { href: href(["queues"]) }, "Go to queues");
     return empty(
@@ -215,8 +203,7 @@ function longestQueues({ items }) {
       start,
     );
   }
-  const queues = items.filter((one) => one.type !== "stream");
-  return table(queues.slice(0, LISTED), (one) => [one.vhost, one.name], [
+  return table(items.slice(0, LISTED), (one) => [one.vhost, one.name], [
     { title: "Queue", cell: (one) => queueLink(one.vhost, one.name) },
     vhostColumn(),
     { title: "Ready", style: "number", cell: (one) => figure(one.messages_ready) },

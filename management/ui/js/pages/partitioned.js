@@ -2,7 +2,7 @@
 // with their readers.
 
 import { button, card, empty, heading, notice, tiles } from "../components/blocks.js";
-import { connectionCell, figure, vhostColumn } from "../components/shared.js";
+import { connectionCell, figure } from "../components/shared.js";
 import { table } from "../components/table.js";
 import { badge, chips, exchangeLink, muted, name, queueLink } from "../components/text.js";
 import { ApiError, api, attempt, get } from "../core/api.js";
@@ -81,15 +81,23 @@ async function loadActivity({ vhost, name, partitions }, signal) {
 export async function loadPartitionedOf(queues, signal) {
   const streams = queues.filter(({ type }) => type === "stream");
   const vhosts = [...new Set(streams.map(({ vhost }) => vhost))];
-  /** @type {(Partitioned[] | ApiError)[]} */
-  const lists = await Promise.all(
-    vhosts.map((vhost) => attempt(get(api("bellwether", "partitioned-streams", vhost), signal))),
-  );
   const isShown = (/** @type {Partitioned} */ { vhost, partitions }) =>
     streams.some(
       (one) => one.vhost === vhost && partitions.some(({ stream }) => stream === one.name),
     );
-  return lists.flatMap((list) => (list instanceof ApiError ? [] : list)).filter(isShown);
+  return (await loadPartitionedIn(vhosts, signal)).filter(isShown);
+}
+
+/**
+ * @param {string[]} vhosts
+ * @param {AbortSignal} signal
+ */
+export async function loadPartitionedIn(vhosts, signal) {
+  /** @type {(Partitioned[] | ApiError)[]} */
+  const lists = await Promise.all(
+    vhosts.map((vhost) => attempt(get(api("bellwether", "partitioned-streams", vhost), signal))),
+  );
+  return lists.flatMap((list) => (list instanceof ApiError ? [] : list));
 }
 
 /** @param {Named} stream */
@@ -98,24 +106,6 @@ export function partitionedLink(stream) {
     "a",
     { href: href(["queues", stream.vhost, stream.name, "partitions"]) },
     name(stream.name),
-  );
-}
-
-/** @param {Partitioned[]} streams */
-export function partitionedCard(streams) {
-  const missing = (/** @type {Partitioned} */ { missing_partitions: number }) =>
-    number > 0 && badge(`${counted(number, "partition")} missing`, "critical");
-  return (
-    streams.length > 0 &&
-    card(
-      "Partitioned streams",
-      muted("Their partitions are listed below"),
-      table(streams, (one) => [one.vhost, one.name], [
-        { title: "Name", cell: (one) => chips(partitionedLink(one), missing(one)) },
-        vhostColumn(),
-        { title: "Partitions", style: "number", cell: (one) => count(one.partitions.length) },
-      ]),
-    )
   );
 }
 

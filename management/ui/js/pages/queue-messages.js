@@ -9,11 +9,13 @@ import { api, get } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { clock, count } from "../core/format.js";
 import { parameter, setQuery } from "../core/router.js";
+import { mayAny } from "../core/session.js";
 import { changeCount, emit } from "../core/signals.js";
-import { openPublishFile, saveMessages } from "../forms/messages.js";
+import { saveMessages } from "../forms/messages.js";
 import { openMove, openRedrive } from "../forms/moves.js";
+import { openPublishFile } from "../forms/publish-file.js";
 import { confirmRemove } from "../forms/removal.js";
-import { MessageSearch, searchForm } from "./queue-search.js";
+import { currentFilter, MessageSearch, searchForm } from "./queue-search.js";
 
 /**
  * @import { ApiError } from "../core/api.js"
@@ -42,8 +44,6 @@ export class MessageBrowser {
   #open = new Map();
   /** @type {RowSelection<Message>} */
   #selection = new RowSelection(({ offset, time_ms }) => [offset, time_ms]);
-  /** @type {object | null} */
-  #filter = null;
   /** @type {MessageSearch | null} */
   #search = null;
 
@@ -71,7 +71,7 @@ export class MessageBrowser {
       button("Refresh", () => this.#read(), "small"),
       may.write && button("Publish a saved file", () => openPublishFile(queue), "small"),
     );
-    const form = searchForm((filter) => this.#setFilter(filter), search !== null);
+    const form = searchForm(() => this.#read());
     if (search)
       return card("Messages", tools, form, search.status(queue), this.#rows(queue, search));
     const list = snapshot
@@ -80,30 +80,21 @@ export class MessageBrowser {
     return card("Messages", tools, form, list);
   }
 
-  /** @param {object | null} filter */
-  #setFilter(filter) {
-    this.#forgetSearch();
-    this.#filter = filter;
-    // The search ends with its form, when the user leaves the tab.
-    if (filter) addEventListener("hashchange", this.#forgetSearch, { once: true });
-    emit("redraw");
-  }
-
-  #forgetSearch = () => {
+  /** A search must not go on reading the queue after the user has left it. */
+  #endSearch = () => {
     this.#search?.stop();
-    this.#filter = null;
-    this.#snapshot = null;
     this.#request = "";
-    this.#open.clear();
   };
 
   async #read() {
     const request = currentRequest();
     this.#request = request;
     this.#search?.stop();
-    this.#search = this.#filter && new MessageSearch(this.#queue, this.#filter);
+    const filter = currentFilter();
+    this.#search = filter && new MessageSearch(this.#queue, filter);
     if (this.#search) {
-      this.#readAt = Date.now();
+      [this.#snapshot, this.#readAt] = [null, Date.now()];
+      addEventListener("hashchange", this.#endSearch, { once: true, capture: true });
       return this.#search.run();
     }
     /** @type {Snapshot | ApiError} */
@@ -168,10 +159,7 @@ export class MessageBrowser {
    */
   #message(queue, message, basis) {
     const chosen = { basis, messages: [message] };
-    const buttons = [
-      message.death && button("Redrive this message", () => openRedrive(queue, message), "small"),
-      actions(queue, chosen, "this message"),
-    ];
+    const buttons = actions(queue, chosen, "this message");
     const { offset } = message;
     const choose = (/** @type {string | null} */ format) => {
       if (format === null) this.#open.delete(offset);
@@ -202,15 +190,20 @@ export class MessageBrowser {
  * @param {string} what
  */
 function actions(queue, chosen, what) {
+  const deadLetters = { ...chosen, messages: chosen.messages.filter(({ death }) => death) };
+  const mayMove = mayAny("write", queue.vhost);
   return [
     button(`Save ${what}`, () => saveMessages(queue, chosen), "small"),
     queue.type !== "stream" && [
-      button(`Move ${what}`, () => openMove(queue, chosen), "small"),
+      mayMove &&
+        deadLetters.messages.length > 0 &&
+        button(`Redrive ${what}`, () => openRedrive(queue, deadLetters), "small"),
+      mayMove && button(`Move ${what}`, () => openMove(queue, chosen), "small"),
       button(`Remove ${what}`, () => confirmRemove(queue, chosen), "small danger"),
     ],
   ];
 }
 
 function currentRequest() {
-  return `${parameter("from")} ${changeCount()}`;
+  return JSON.stringify([parameter("from"), currentFilter(), changeCount()]);
 }

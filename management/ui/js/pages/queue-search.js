@@ -1,16 +1,20 @@
 // Searching a queue's messages. Each request scans a part of the queue, so the search shows its
 // progress, and the broker does no more work once the page stops asking.
 
-import { button } from "../components/blocks.js";
+import { button, NO_MESSAGE_SEARCH } from "../components/blocks.js";
 import { errorNotice } from "../components/dialog.js";
 import { read, textField } from "../components/fields.js";
 import { api, send } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { count, counted } from "../core/format.js";
+import { count, counted, isJson } from "../core/format.js";
+import { parameter, setQuery } from "../core/router.js";
 import { emit } from "../core/signals.js";
 import { storedMessages } from "../forms/queues.js";
 
-/** @import { Message, Named, Queue, SearchStep } from "../types.js" */
+/**
+ * @import { Attributes, Child } from "../core/dom.js"
+ * @import { Message, Named, Queue, SearchStep } from "../types.js"
+ */
 
 /** The search waits for the user after each batch of this many matches. */
 const BATCH = 100;
@@ -18,41 +22,57 @@ const BATCH = 100;
 const MATCHES_MAX = 1000;
 
 /**
- * @param {(filter: object | null) => void} search Gets `null` if every field is empty.
- * @param {boolean} isSearching
+ * The form of the search that the URL holds.
+ * @param {() => void} repeat Runs if the form is submitted unchanged.
  */
-export function searchForm(search, isSearching) {
+export function searchForm(repeat) {
+  const keys = Object.keys(NO_MESSAGE_SEARCH);
   const onsubmit = (/** @type {Event & { currentTarget: HTMLFormElement }} */ event) => {
     event.preventDefault();
-    search(readFilter(new FormData(event.currentTarget)));
+    const form = new FormData(event.currentTarget);
+    if (keys.every((key) => read(form, key) === (parameter(key) ?? ""))) repeat();
+    else setQuery({ ...Object.fromEntries(keys.map((key) => [key, read(form, key)])), from: null });
   };
+  /** @type {(label: string, key: string, attributes?: Attributes) => Child} */
+  const input = (label, key, attributes) =>
+    textField(label, key, { ...attributes, current: parameter(key) ?? "" });
   const pair = { pattern: "[^=]+=.*", placeholder: "name=value", title: "name=value" };
+  const isIdle = currentFilter() === null;
   return h(
     "form.card-body.filter",
-    { role: "search", onsubmit, onreset: () => search(null) },
-    textField("Body contains", "body"),
-    textField("Message id", "message_id"),
-    textField("Routing key", "routing_key"),
-    textField("Header", "header", pair),
+    { role: "search", onsubmit, onreset: () => setQuery(NO_MESSAGE_SEARCH) },
+    input("Body contains", "body"),
+    input("Message id", "message_id"),
+    input("Routing key", "routing_key"),
+    input("Header", "header", pair),
     h(
       "div.row",
       null,
       h("button.button.primary", { type: "submit" }, "Search"),
-      h("button.button", { type: "reset", "aria-disabled": !isSearching && "true" }, "Clear"),
+      h("button.button", { type: "reset", "aria-disabled": isIdle && "true" }, "Clear"),
     ),
   );
 }
 
-/** @param {FormData} form */
-function readFilter(form) {
+/** The search that the URL holds, as the API takes it, or `null`. */
+export function currentFilter() {
   /** @type {Record<string, unknown>} */
   const filter = {};
   for (const key of ["body", "message_id", "routing_key"]) {
-    if (read(form, key) !== "") filter[key] = read(form, key);
+    if (parameter(key)) filter[key] = parameter(key);
   }
-  const [header, ...value] = read(form, "header").split("=");
-  if (header) filter.headers = { [header.trim()]: value.join("=").trim() };
+  const [header, ...value] = (parameter("header") ?? "").split("=");
+  if (header) filter.headers = { [header.trim()]: unquoted(value.join("=").trim()) };
   return Object.keys(filter).length > 0 ? filter : null;
+}
+
+/**
+ * Reads quotes as the form that publishes a message does.
+ * @param {string} text
+ * @returns {string}
+ */
+function unquoted(text) {
+  return text.startsWith('"') && isJson(text) ? JSON.parse(text) : text;
 }
 
 export class MessageSearch {

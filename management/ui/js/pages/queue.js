@@ -12,6 +12,7 @@ import {
   tabs,
   tiles,
 } from "../components/blocks.js";
+import { deadLetterNotice, missingExchangeWarning } from "../components/dead-letters.js";
 import { deduplicationCard } from "../components/deduplication.js";
 import { historyCharts, historyQuery, rangeSelector } from "../components/history.js";
 import { keptNotice } from "../components/kept.js";
@@ -24,7 +25,7 @@ import { h } from "../core/dom.js";
 import { bytes, count, counted, rate } from "../core/format.js";
 import { page } from "../core/page.js";
 import { href, parameter } from "../core/router.js";
-import { loadAccess } from "../core/session.js";
+import { loadAccess, mayAny } from "../core/session.js";
 import { openBind } from "../forms/bindings.js";
 import { openMove, openRedrive } from "../forms/moves.js";
 import { openPublish } from "../forms/publish.js";
@@ -88,8 +89,13 @@ async function load(vhost, name, signal) {
     tab === "scheduled" && (await loadScheduled({ kind: "queues", vhost, name }, signal));
   const groups = tab === "groups" && (await loadGroups(vhost, name, signal));
   const cursors = tab === "cursors" && (await loadCursors(vhost, name, signal));
-  const [whole] = await loadPartitionedOf([queue], signal);
+  const deadLetterExchange = queue.effective_options?.["dead-letter-exchange"];
+  const [[whole], missingExchange] = await Promise.all([
+    loadPartitionedOf([queue], signal),
+    missingExchangeWarning(vhost, deadLetterExchange, signal),
+  ]);
   return {
+    missingExchange,
     whole,
     tab,
     queue,
@@ -130,6 +136,7 @@ function view(data, browser) {
           `In transit to other queues: ${counted(queue.messages_dlx, "dead letter")}. If this lasts, check that a queue is bound to the dead-letter exchange and accepts messages.`,
         )
       : null,
+    deadLetterNotice(queue, data.missingExchange),
     !explanation && keptNotice(queue.kept),
     figures(queue),
     tabs(offeredTabs(queue, access), tab),
@@ -191,13 +198,14 @@ function offeredTabs(queue, may) {
  */
 function actions(queue, may) {
   const mayRemove = may.read && queue.type !== "stream";
+  const mayMove = mayRemove && mayAny("write", queue.vhost);
   return [
     may.write &&
       button("Publish", () => openPublish(queue.vhost, "", { queue: queue.name }), "primary"),
     may.configure && canPause(queue) && button("Pause", () => confirmAction("pause", [queue])),
     may.configure && queue.paused && button("Resume", () => confirmAction("resume", [queue])),
-    mayRemove && button("Move", () => openMove(queue)),
-    mayRemove && button("Redrive", () => openRedrive(queue)),
+    mayMove && button("Move", () => openMove(queue)),
+    mayMove && button("Redrive", () => openRedrive(queue)),
     mayRemove && button("Purge", () => confirmPurge(queue), "danger"),
     may.configure && button("Delete", () => confirmDeleteQueue(queue), "danger"),
   ];
@@ -282,7 +290,8 @@ function deliveryLimit({ delivery_limit: limit }) {
  * @param {Access} may
  */
 function bindingsTab({ vhost, name }, bindings, may) {
-  const add = may.write && button("Add binding", () => openBind(vhost, { queue: name }));
+  const mayBind = may.write && mayAny("read", vhost);
+  const add = mayBind && button("Add binding", () => openBind(vhost, { queue: name }));
   const texts = { noun: "bindings", whenEmpty: empty("exchange", "No bindings"), filters: add };
-  return pagedCard(bindings, texts, (rows) => bindingTable(rows, "source", may.write));
+  return pagedCard(bindings, texts, (rows) => bindingTable(rows, "source", mayBind));
 }

@@ -4,7 +4,7 @@ import { addButton, button, empty, heading, segments } from "../components/block
 import { RowSelection } from "../components/selection.js";
 import { figure, healthBadge, oldest, rateColumn, vhostColumn } from "../components/shared.js";
 import { loadPage, pagedCard, table } from "../components/table.js";
-import { badge, brokerName, chips, name, queueLink } from "../components/text.js";
+import { badge, brokerName, chips, muted, name, queueLink } from "../components/text.js";
 import { api } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { bytes, count, sentence } from "../core/format.js";
@@ -14,18 +14,34 @@ import { permittedVhosts } from "../core/session.js";
 import { openNewPartitioned } from "../forms/partitioned.js";
 import { canPause, confirmAction } from "../forms/queue-actions.js";
 import { openNewQueue } from "../forms/queues.js";
-import { loadPartitionedOf, partitionedCard } from "./partitioned.js";
+import { PartitionedList, partitionedCard } from "./partitioned-list.js";
 
 /**
  * @import { Column } from "../components/table.js"
  * @import { Child } from "../core/dom.js"
- * @import { Paged, Queue } from "../types.js"
+ * @import { Paged, Partitioned, Queue } from "../types.js"
  */
+
+/** The API's limit for one action. */
+const SELECTED_MAX = 100;
 
 export function queuesPage() {
   /** @type {RowSelection<Queue>} */
   const selection = new RowSelection(identify);
-  return page("Queues", load, (data) => view(data, selection));
+  const streams = new PartitionedList();
+  let lastFilter = "";
+  return page(
+    "Queues",
+    async (signal) => {
+      const filter = JSON.stringify(["q", "regex", "leader", "unhealthy"].map(parameter));
+      const queues = await load(signal);
+      // Ticks stay while the user pages through one list. Another search drops those that it hides.
+      if (filter !== lastFilter || queues.page_count <= 1) selection.narrowTo(queues.items);
+      lastFilter = filter;
+      return { queues, partitioned: await streams.load(queues.items, signal) };
+    },
+    (data) => view(data, selection),
+  );
 }
 
 /** @param {Queue} queue */
@@ -33,21 +49,22 @@ function identify({ vhost, name }) {
   return [vhost, name];
 }
 
-/** @param {AbortSignal} signal */
-async function load(signal) {
+/**
+ * @param {AbortSignal} signal
+ * @returns {Promise<Paged<Queue>>}
+ */
+function load(signal) {
   const filters = {
     leader: parameter("leader"),
     unhealthy: parameter("unhealthy"),
     // Without it, a search by regular expression fails if it finds a queue without a leader.
     allow_unknown: "true",
   };
-  /** @type {Paged<Queue>} */
-  const queues = await loadPage(api("queues", scope()), signal, filters);
-  return { queues, partitioned: await loadPartitionedOf(queues.items, signal) };
+  return loadPage(api("queues", scope()), signal, filters);
 }
 
 /**
- * @param {Awaited<ReturnType<typeof load>>} data
+ * @param {{ queues: Paged<Queue>, partitioned: Partitioned[] }} data
  * @param {RowSelection<Queue>} selection
  */
 function view({ queues, partitioned }, selection) {
@@ -55,8 +72,9 @@ function view({ queues, partitioned }, selection) {
     button("New partitioned stream", openNewPartitioned),
     addButton("New queue", openNewQueue),
   ];
-  const selected = selection.narrowTo(queues.items);
-  const bar = selected.length > 0 && h("div.row.grow", null, actions(selected));
+  const selected = selection.including(queues.items);
+  const bar =
+    selected.length > 0 && h("div.row.grow", null, actions(selected, queues.items, selection));
   const [leader, unhealthy] = [parameter("leader"), parameter("unhealthy")];
   const filters = h(
     "div.row",
@@ -79,7 +97,7 @@ function view({ queues, partitioned }, selection) {
     heading("Queues", { actions: add }),
     partitionedCard(partitioned),
     pagedCard(queues, { noun: "queues", whenEmpty, filters: [bar, filters] }, (rows) =>
-      table(rows, identify, [selectColumn(rows, selection), ...columns()]),
+      table(rows, identify, [selectColumn(rows, selection), ...columns(rows)]),
     ),
   ];
 }
@@ -87,15 +105,27 @@ function view({ queues, partitioned }, selection) {
 /**
  * Each action takes those of the selected queues that it applies to.
  * @param {Queue[]} selected
+ * @param {Queue[]} shown
+ * @param {RowSelection<Queue>} selection
  */
-function actions(selected) {
+function actions(selected, shown, selection) {
+  const clear = () => selection.clear();
+  const elsewhere = selected.filter((queue) => !shown.includes(queue)).length;
+  const summary = [
+    h("strong", null, `${count(selected.length)} selected`),
+    elsewhere > 0 && muted(`${count(elsewhere)} on other pages`),
+    button("Deselect", clear, "small quiet"),
+  ];
+  if (selected.length > SELECTED_MAX)
+    return [summary, muted(`An action takes at most ${SELECTED_MAX} queues.`)];
   const permitted = (/** @type {"configure" | "read"} */ kind) =>
     selected.filter(({ vhost }) => permittedVhosts(kind).includes(vhost));
   /** @type {(action: Parameters<typeof confirmAction>[0], queues: Queue[], style?: string) => Child} */
   const offer = (action, queues, style = "small") =>
-    queues.length > 0 && button(sentence(action), () => confirmAction(action, queues), style);
+    queues.length > 0 &&
+    button(sentence(action), () => confirmAction(action, queues, clear), style);
   return [
-    h("strong", null, `${count(selected.length)} selected`),
+    summary,
     offer("pause", permitted("configure").filter(canPause)),
     offer(
       "resume",
@@ -124,8 +154,11 @@ function selectColumn(rows, selection) {
   };
 }
 
-/** @returns {Column<Queue>[]} */
-function columns() {
+/**
+ * @param {Queue[]} rows
+ * @returns {Column<Queue>[]}
+ */
+function columns(rows) {
   return [
     { title: "Name", sort: "name", cell: nameCell },
     vhostColumn(),
@@ -136,6 +169,12 @@ function columns() {
       sort: "messages_ready",
       style: "number",
       cell: (one) => figure(one.messages_ready),
+    },
+    {
+      title: "Delayed",
+      style: "number",
+      cell: (one) => figure(one.messages_delayed),
+      hidden: !rows.some((one) => one.messages_delayed),
     },
     {
       title: "Unacked",

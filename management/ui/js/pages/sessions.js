@@ -1,7 +1,8 @@
-// The MQTT sessions and retained messages of one virtual host.
+// The MQTT sessions and retained messages of the selected virtual host. Without one, the
+// sessions of all are listed.
 
 import { button, empty, heading, loaded, tabs, tiles } from "../components/blocks.js";
-import { figure } from "../components/shared.js";
+import { figure, vhostColumn } from "../components/shared.js";
 import { actionColumn, searchBox, table } from "../components/table.js";
 import { badge, chips, muted, name } from "../components/text.js";
 import { api, attempt, get } from "../core/api.js";
@@ -16,9 +17,12 @@ import { confirmDeleteRetained, confirmDeleteSession } from "../forms/sessions.j
  * @import { ApiError } from "../core/api.js"
  * @import { Child } from "../core/dom.js"
  * @import { MqttSession, RetainedMessage, TopicPage, TopicTotals } from "../types.js"
+ * @typedef {MqttSession & { vhost: string }} Row
  */
 
 const PAGE_SIZE = 50;
+/** A page of sessions ends after this many requests, even if it is not full. */
+const REQUESTS_MAX = 20;
 const FILTERS_SHOWN = 5;
 
 export function sessionsPage() {
@@ -31,20 +35,65 @@ async function load(signal) {
   const hosts = await get(api("bellwether", "sessions"), signal);
   const vhost = scope() ?? hosts[0]?.vhost ?? "/";
   const tab = parameter("tab") === "retained" ? "retained" : "sessions";
+  const covered = scope() === null && tab === "sessions" ? hosts.map((one) => one.vhost) : [vhost];
+  const sessions = tab === "sessions" && (await attempt(loadSessions(covered, signal)));
   const query = { limit: PAGE_SIZE, after: parameter("from"), filter: parameter("q") };
-  const path = api("bellwether", tab, vhost);
-  /** @type {TopicPage<MqttSession> | ApiError | false} */
-  const sessions = tab === "sessions" && (await attempt(get(path, signal, query)));
+  const path = api("bellwether", "retained", vhost);
   /** @type {TopicPage<RetainedMessage> | ApiError | false} */
   const retained = tab === "retained" && (await attempt(get(path, signal, query)));
   const mayWrite = retained && (await loadAccess(vhost, "amq.topic", signal)).write;
-  return { hosts, vhost, tab, sessions, retained, mayWrite };
+  return { hosts, covered, vhost, tab, sessions, retained, mayWrite };
+}
+
+/**
+ * Fills a page from one virtual host after another. `from` is a virtual host and a client id,
+ * joined by a line feed.
+ * @param {string[]} all
+ * @param {AbortSignal} signal
+ * @returns {Promise<TopicPage<Row>>}
+ */
+async function loadSessions(all, signal) {
+  const [first = "", ...clientId] = (parameter("from") ?? "").split("\n");
+  const vhosts = all.filter((vhost) => vhost >= first).toSorted();
+  let after = vhosts[0] === first ? clientId.join("\n") : "";
+  /** @type {Row[]} */
+  const items = [];
+  for (let requests = 0; requests < REQUESTS_MAX && items.length < PAGE_SIZE; requests += 1) {
+    const [vhost] = vhosts;
+    if (vhost === undefined) break;
+    const query = { limit: PAGE_SIZE - items.length, after, filter: parameter("q") };
+    /** @type {TopicPage<MqttSession>} */
+    const found = await get(api("bellwether", "sessions", vhost), signal, query);
+    items.push(...found.items.map((session) => ({ ...session, vhost })));
+    after = found.next ?? "";
+    if (found.next === null) vhosts.shift();
+  }
+  return { items, next: vhosts.length > 0 ? `${vhosts[0]}\n${after}` : null };
+}
+
+/** @param {TopicTotals[]} hosts */
+function figures(hosts) {
+  const [first] = hosts;
+  if (!first) return null;
+  const sum = (/** @type {Exclude<keyof TopicTotals, "vhost">} */ key) =>
+    hosts.reduce((total, one) => total + one[key], 0);
+  // Each virtual host has limits of its own.
+  const of = (/** @type {number} */ max) => (hosts.length === 1 && max ? `, of ${bytes(max)}` : "");
+  return tiles([
+    ["Sessions", count(sum("sessions"))],
+    ["Connected", count(sum("connected"))],
+    ["Pending messages", count(sum("pending"))],
+    ["Retained messages", count(sum("retained"))],
+    [`Memory${of(first.bytes_max)}`, bytes(sum("bytes"))],
+    [`Disk${of(first.disk_bytes_max)}`, bytes(sum("disk_bytes"))],
+  ]);
 }
 
 /** @param {Awaited<ReturnType<typeof load>>} data */
-function view({ hosts, vhost, tab, sessions, retained, mayWrite }) {
-  const totals = hosts.find((one) => one.vhost === vhost);
+function view({ hosts, covered, vhost, tab, sessions, retained, mayWrite }) {
   const others = !scope() && hosts.length > 1 && ". Select another virtual host to see its own.";
+  const below =
+    sessions && !scope() ? "In all virtual hosts" : ["In virtual host ", name(vhost), others];
   const filter = parameter("q") || "#";
   const hasMatches = retained && "items" in retained && retained.items.length > 0;
   const deleteAll = button(
@@ -53,24 +102,10 @@ function view({ hosts, vhost, tab, sessions, retained, mayWrite }) {
     "small danger",
   );
   return [
-    heading("MQTT sessions", { below: ["In virtual host ", name(vhost), others] }),
-    totals &&
-      tiles([
-        ["Sessions", count(totals.sessions)],
-        ["Connected", count(totals.connected)],
-        ["Pending messages", count(totals.pending)],
-        ["Retained messages", count(totals.retained)],
-        [`Memory, of ${bytes(totals.bytes_max)}`, bytes(totals.bytes)],
-        [
-          totals.disk_bytes_max ? `Disk, of ${bytes(totals.disk_bytes_max)}` : "Disk",
-          bytes(totals.disk_bytes),
-        ],
-      ]),
+    heading("MQTT sessions", { below }),
+    figures(hosts.filter((one) => covered.includes(one.vhost))),
     tabs(["sessions", "retained"], tab),
-    sessions &&
-      listCard("sessions", searchBox("client ids and users"), sessions, (rows) =>
-        sessionTable(vhost, rows),
-      ),
+    sessions && listCard("sessions", searchBox("client ids and users"), sessions, sessionTable),
     retained &&
       listCard(
         "retained messages",
@@ -92,7 +127,7 @@ function listCard(noun, tools, result, rowsView) {
   const from = parameter("from");
   const none = `No ${from ? "more " : ""}${noun}${parameter("q") ? " match" : ""}`;
   const body = loaded(result, ({ items, next }) => [
-    items.length > 0 ? rowsView(items) : empty("session", none),
+    items.length > 0 ? rowsView(items) : empty("session", next ? `${none} so far` : none),
     (from || next) &&
       h(
         "nav.card-foot.row",
@@ -104,13 +139,11 @@ function listCard(noun, tools, result, rowsView) {
   return h("section.card", { key: noun }, h("div.card-head", null, tools), body);
 }
 
-/**
- * @param {string} vhost
- * @param {MqttSession[]} rows
- */
-function sessionTable(vhost, rows) {
-  return table(rows, (one) => [one.client_id], [
+/** @param {Row[]} rows */
+function sessionTable(rows) {
+  return table(rows, (one) => [one.vhost, one.client_id], [
     { title: "Client id", cell: (one) => h("strong", null, name(one.client_id)) },
+    vhostColumn(""),
     { title: "User", style: "roomy", cell: (one) => (one.user ? name(one.user) : muted("none")) },
     { title: "State", cell: state },
     { title: "Subscriptions", style: "roomy", cell: subscriptions },
@@ -119,7 +152,7 @@ function sessionTable(vhost, rows) {
     actionColumn(
       (one) =>
         has("administrator") &&
-        button("Delete", () => confirmDeleteSession(vhost, one), "small danger"),
+        button("Delete", () => confirmDeleteSession(one.vhost, one), "small danger"),
     ),
   ]);
 }

@@ -51,6 +51,10 @@ record! {
         /// The maximum number of rows; `None` for all.
         limit: Option<u32>,
     }
+    added {
+        /// Leave out streams. Older brokers ignore it.
+        without_streams: bool,
+    }
 }
 
 /// The sort column of a queue listing. Ties are sorted by virtual host and name.

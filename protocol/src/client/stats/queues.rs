@@ -125,6 +125,8 @@ record! {
         earlier: Option<EarlierLengths>,
         /// Set if the queue keeps messages that it would otherwise have dropped.
         kept: Option<KeptStats>,
+        /// The dead letters and kept messages that the current leader has dropped.
+        dead_letters_dropped: u64,
     }
 }
 

@@ -45,6 +45,7 @@ pub(super) fn summary() -> QueueSummary {
         tainted: false,
         lifetime: Lifetime::default(),
         policy: None,
+        consumer_timeout_ms: None,
     }
 }
 
@@ -414,6 +415,8 @@ fn responses() -> Vec<(&'static str, Response)> {
                 }],
                 next: Offset(12),
                 high_watermark: Offset(2000),
+                unacked: Vec::new(),
+                delayed: Vec::new(),
             }),
         ),
         (
@@ -550,6 +553,10 @@ fn responses() -> Vec<(&'static str, Response)> {
         ),
         ("Exclusive", Response::Exclusive { queue: name("bellwether.gen-1") }),
         ("Policies", Response::Policies(vec![policy()])),
+        (
+            "QueuesWithConsumerTimeout",
+            Response::Queues(vec![QueueSummary { consumer_timeout_ms: Some(2_000), ..summary() }]),
+        ),
         ("QueuesTainted", Response::Queues(vec![QueueSummary { tainted: true, ..summary() }])),
         (
             "ConsumerAttached",

@@ -39,10 +39,12 @@ pub(super) fn sessions(
     let mut page = TopicPage::default();
     let mut bytes = 0;
     let mut visits = 0;
+    let filter = query.filter.to_lowercase();
+    let matches = |text: &str| filter.is_empty() || text.to_lowercase().contains(&filter);
     let mut all = machine.sessions(&query.after);
     while let Some(session) = all.next() {
         visits += 1 + session.subscriptions.len();
-        if session.client_id.contains(&query.filter) || session.user.contains(&query.filter) {
+        if matches(&session.client_id) || matches(&session.user) {
             let row = summary(machine, &session, expiry_max_ms);
             bytes += session_size(&row);
             page.items.push(row);

@@ -110,6 +110,9 @@ impl ReplicatedLog {
         if messages > 0 && self.is_serving() && !is_due {
             why.count(&ctx.environment.metrics, messages);
             ctx.removals.record(&self.definition, why, messages);
+            if why.drops_dead_letters() {
+                self.term().note_dropped_dead_letters(messages);
+            }
         }
     }
 }

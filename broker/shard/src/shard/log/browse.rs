@@ -50,6 +50,10 @@ pub struct BrowseResult {
     pub lease: Lease,
     /// The matching messages, up to the limit of one request.
     pub shown: Vec<BrowsedRun>,
+    /// The parts of `shown` that consumers hold.
+    pub unacked: Vec<OffsetRange>,
+    /// The parts of `shown` that are scheduled or wait for a retry.
+    pub delayed: Vec<OffsetRange>,
     /// Takes the place of `shown` for a backup.
     pub exported: Vec<ExportedRun>,
     /// `shown` is complete up to this offset.
@@ -169,7 +173,11 @@ impl<'a> Browser<'a> {
         let until = look.until.map_or(high_watermark, |until| until.min(high_watermark));
         let within = OffsetRange::new(look.from.min(until), until);
         let (shown, next) = self.machine.browse(within, look.messages_max);
+        let listed = shown.last().filter(|_| stream_offsets.is_none());
+        let listed = listed.map(|last| OffsetRange::new(within.first, last.run.end));
         Box::new(BrowseResult {
+            unacked: listed.map_or_else(Vec::new, |range| self.machine.unacked_in(range)),
+            delayed: listed.map_or_else(Vec::new, |range| self.machine.delayed_in(range)),
             epoch: self.term.epoch(),
             lease: self.term.lease().clone(),
             shown,

@@ -3,6 +3,7 @@
 //! A term *leads* at once, *serves* once the inherited log is committed and applied, and *knows its
 //! consumers* once its takeover has ended (guarantee G13).
 
+use std::cell::Cell;
 use std::time::Instant;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -15,6 +16,7 @@ use super::confirm::{CommitWaits, UnknownSettle};
 use super::delete::Deletion;
 use super::followers::Followers;
 use super::held_publishes::HeldPublishes;
+use super::session_caps::SessionCaps;
 use super::takeover::Takeover;
 use super::trace::TracedMessages;
 use crate::shard::context::ShardContext;
@@ -31,6 +33,7 @@ pub(crate) struct Term {
     epoch: Epoch,
     since: Instant,
     counters_before: QueueCounters,
+    dead_letters_dropped: Cell<u64>,
     /// Set once everything in the log at the start of the term is committed and applied.
     serving: bool,
     /// Set once the epoch start is committed: `deliver_from`, and the offset to apply before
@@ -61,6 +64,7 @@ pub(crate) struct Term {
     pub(super) import_end: Offset,
     /// The size of a topic log when it began to refuse messages for lack of disk space.
     pub(super) bytes_when_full: Option<u64>,
+    pub(super) session_caps: SessionCaps,
 }
 
 impl Term {
@@ -76,6 +80,15 @@ impl Term {
     /// The queue's counters when the term began.
     pub fn counters_before(&self) -> &QueueCounters {
         &self.counters_before
+    }
+
+    /// The dead letters and kept messages that were dropped in this term.
+    pub fn dead_letters_dropped(&self) -> u64 {
+        self.dead_letters_dropped.get()
+    }
+
+    pub(super) fn note_dropped_dead_letters(&self, messages: u64) {
+        self.dead_letters_dropped.set(self.dead_letters_dropped.get() + messages);
     }
 
     /// When consumers may attach. By then every deposed leader's lease has expired.
@@ -166,6 +179,7 @@ impl ReplicatedLog {
             epoch,
             since: ctx.now,
             counters_before: self.counters,
+            dead_letters_dropped: Cell::new(0),
             serving: false,
             serve_at: None,
             deliver_from: ctx.now,
@@ -180,6 +194,7 @@ impl ReplicatedLog {
             waits: CommitWaits::default(),
             held_publishes: HeldPublishes::default(),
             bytes_when_full: None,
+            session_caps: SessionCaps::default(),
             followers: Followers::default(),
             deletion: Deletion::default(),
             traced: TracedMessages::default(),

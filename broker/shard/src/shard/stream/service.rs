@@ -12,7 +12,7 @@ use bellwether_protocol::client::{
     StreamReport,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::BrokerIncarnation;
+use bellwether_protocol::ids::{BrokerIncarnation, Offset};
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::names::QueueName;
 use bellwether_protocol::peer::ReaderReport;
@@ -444,7 +444,9 @@ impl Stream {
                 }
             }
             BacklogRequest::SetCursor { cursor, offset, .. } => {
-                match self.cursors.set(log, ctx, &mut self.readers, (cursor, offset)) {
+                let outcome = check_cursor_offset(log, offset)
+                    .and_then(|()| self.cursors.set(log, ctx, &mut self.readers, (cursor, offset)));
+                match outcome {
                     Ok((existed, end)) => {
                         log.wait_for_commit(
                             ctx,
@@ -489,6 +491,20 @@ fn knows_all_confirmed(log: &ReplicatedLog, now: Instant) -> bool {
     log.may_dispatch(now)
         && log.term().lease().is_valid(now)
         && log.replica().log().high_watermark <= log.machine().applied()
+}
+
+/// A cursor beyond the end would show no lag, and its reader would skip the next messages. The
+/// topic log's cursor has no reader.
+fn check_cursor_offset(log: &ReplicatedLog, offset: Option<Offset>) -> Result<(), ErrorBody> {
+    let end = log.machine().stream_offsets().end;
+    let Some(offset) = offset.filter(|offset| *offset > end && !is_topic_log_id(log.id())) else {
+        return Ok(());
+    };
+    let text = format!(
+        "offset {offset} is beyond the end of stream {}; give an offset up to {end}, or `next`",
+        log.name()
+    );
+    Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
 }
 
 fn unsupported(log: &ReplicatedLog, why: &str) -> ErrorBody {
