@@ -405,6 +405,19 @@ pub struct PoliciesRecord {
     pub counting_backlog: std::collections::BTreeSet<bellwether_protocol::names::PolicyName>,
     /// Unknown fields inside individual policies.
     pub entry_fields: UnknownEntryFields<PolicyDetails>,
+    /// Set while an import creates queues. Needs format 14.
+    pub staged: Option<Box<StagedPolicies>>,
+    pub unknown: UnknownFields,
+}
+
+/// What a virtual host's policies will be after an import. They already apply to `queues`, without
+/// the limits that drop messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StagedPolicies {
+    pub queues: std::collections::BTreeSet<String>,
+    pub policies: PoliciesRecord,
+    /// Only the operator policies.
+    pub parameters: ParametersRecord,
     pub unknown: UnknownFields,
 }
 

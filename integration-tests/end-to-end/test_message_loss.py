@@ -724,7 +724,7 @@ class AcrossBrokers(LossTest):
     def test_a_scheduled_retained_message_is_refused_without_its_delay_queue(self):
         self.device("other").subscribe("other")
         self.cli("limit set max-queues 1")
-        scheduled = "publish --exchange amq.topic --key door --delay 1s open"
+        scheduled = "publish --exchange amq.topic --key door --delay 1s --allow-unroutable open"
         refused = self.attempt(scheduled + ' --headers-json {"x-mqtt-retain":true}')
         self.assertNotEqual(refused.returncode, 0)
         self.cli(scheduled)

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::limits::parse_unsigned;
 use super::patterns::warn_if_misread;
-use super::policy_change::PolicyChange;
+use super::policy_change::{Consent, PolicyChange};
 use super::stream::partitioned::partition_pattern;
 use super::table::{counted, listed, print_json, print_table, print_warning, table};
 use super::{ClientArgs, vhost};
@@ -38,6 +38,8 @@ enum OperatorPolicyCommand {
         /// Show what would take over and be dropped, but do not delete the operator policy
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// List the operator policies of the virtual host
     List,
@@ -77,6 +79,8 @@ struct SetArgs {
     /// Show what the operator policy would match, displace and drop, but do not set it
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 impl SetArgs {
@@ -105,8 +109,8 @@ pub async fn run(args: OperatorPolicyArgs) -> Result<(), Failure> {
     vhost::existing(&client, client.virtual_host()).await?;
     match args.command {
         OperatorPolicyCommand::Set(args) => set(&client, *args, json).await,
-        OperatorPolicyCommand::Delete { name, dry_run } => {
-            delete(&client, name, dry_run, json).await
+        OperatorPolicyCommand::Delete { name, dry_run, consent } => {
+            delete(&client, name, dry_run, consent, json).await
         }
         OperatorPolicyCommand::List => list(&client, json).await,
     }
@@ -124,6 +128,7 @@ async fn set(client: &Client, mut args: SetArgs, json: bool) -> Result<(), Failu
     let rule = Rule::of_operator_policy(name, &body).map_err(Failure::usage)?;
     let change = PolicyChange::of_setting(client, &rule).await;
     if !dry_run {
+        args.consent.require(change.loss())?;
         let policy = Parameter::new(Component::OperatorPolicy, args.name.clone(), body.to_string());
         client.put_parameter(policy).await?;
     }
@@ -145,6 +150,7 @@ async fn delete(
     client: &Client,
     name: ParameterName,
     dry_run: bool,
+    consent: Consent,
     json: bool,
 ) -> Result<(), Failure> {
     let policies = parameter::operator_policies(client).await.map_err(Failure::not_done)?;
@@ -155,6 +161,7 @@ async fn delete(
     }
     let change = PolicyChange::of_deleting(client, name.as_str(), true).await;
     if !dry_run {
+        consent.require(change.loss())?;
         client.delete_parameter(Component::OperatorPolicy, name.clone()).await?;
     }
     if json {

@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use super::deduplication::DeduplicationArgs;
 use super::limits::{LimitArgs, retries_json};
 use super::patterns::warn_if_misread;
-use super::policy_change::PolicyChange;
+use super::policy_change::{Consent, PolicyChange};
 use super::stream::partitioned::partition_pattern;
 use super::table::{counted, grouped, print_json, print_table, print_warning, table};
 use super::{ClientArgs, vhost};
@@ -43,6 +43,8 @@ enum PolicyCommand {
         /// Show what would take over and be dropped, but do not delete the policy
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// List the policies of the virtual host
     List,
@@ -79,6 +81,8 @@ struct SetArgs {
     /// Show what the policy would match, displace and drop, but do not set it
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 impl SetArgs {
@@ -170,7 +174,9 @@ pub async fn run(args: PolicyArgs) -> Result<(), Failure> {
     }
     match args.command {
         PolicyCommand::Set(args) => set(&client, *args, json).await,
-        PolicyCommand::Delete { name, dry_run } => delete(&client, &name, dry_run, json).await,
+        PolicyCommand::Delete { name, dry_run, consent } => {
+            delete(&client, &name, dry_run, consent, json).await
+        }
         PolicyCommand::List => {
             list(&client.policy_details().await.map_err(Failure::not_done)?, json)
         }
@@ -213,6 +219,9 @@ async fn set(client: &Client, mut args: SetArgs, json: bool) -> Result<(), Failu
     }
     let rule = Rule::of_policy(&details.clone().unwrap_or_else(|| policy.clone().into()));
     let change = PolicyChange::of_setting(client, &rule.map_err(Failure::usage)?).await;
+    if !args.dry_run {
+        args.consent.require(change.loss())?;
+    }
     match details {
         _ if args.dry_run => {}
         Some(details) => client.put(Put::Policy(details)).await.map(drop)?,
@@ -246,6 +255,7 @@ async fn delete(
     client: &Client,
     name: &PolicyName,
     dry_run: bool,
+    consent: Consent,
     json: bool,
 ) -> Result<(), Failure> {
     if !client.policies().await?.iter().any(|policy| policy.name == *name) {
@@ -255,6 +265,7 @@ async fn delete(
     }
     let change = PolicyChange::of_deleting(client, name.as_str(), false).await;
     if !dry_run {
+        consent.require(change.loss())?;
         client.delete_policy(name).await?;
     }
     if json {

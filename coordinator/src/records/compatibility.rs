@@ -189,6 +189,17 @@ fn stopped_link_round_trips() {
     }
 }
 
+#[test]
+fn staged_policies_round_trip() {
+    let documents = documents(include_str!("../../fixtures/tree-format-14-staged-policies.json"));
+    assert_eq!(documents.len(), 1);
+    for (_, document) in documents {
+        let record = PoliciesRecord::parse(document.to_string().as_bytes()).unwrap();
+        assert!(record.staged.as_ref().unwrap().queues.contains("orders"));
+        assert_eq!(serde_json::from_slice::<Value>(&record.to_bytes()).unwrap(), document);
+    }
+}
+
 /// Imported users and policies, and added virtual hosts.
 const FORMAT_8_ACCOUNTS: &str = include_str!("../../fixtures/tree-format-8-accounts.json");
 

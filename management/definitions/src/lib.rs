@@ -26,6 +26,7 @@ pub mod text;
 pub mod topic;
 pub mod user;
 pub mod vhost;
+pub mod wording;
 
 pub use cluster::{Cluster, Error};
 pub use document::{CLUSTER_NAME_SETTING, Document};

@@ -1,9 +1,12 @@
 //! The report of an import: what changes, and what could not be taken over as it was.
 
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bellwether_client::VirtualHost;
 use serde_json::{Value, json};
+
+use crate::policy_effect::Loss;
 
 /// What an import does, or in a dry run would do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,6 +17,10 @@ pub struct Report {
     pub notes: Vec<Note>,
     /// The queues and exchanges that differ from the file, and were skipped.
     pub conflicts: Vec<String>,
+    /// What the new policies and operator policies drop and destroy.
+    pub loss: Loss,
+    /// A hash of the existing objects that the file was compared with.
+    pub(crate) compared: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,6 +130,18 @@ impl fmt::Display for Object {
 }
 
 impl Report {
+    /// Equal for two plans of one file if they change, overwrite and destroy the same. Consent to
+    /// one plan then covers the other.
+    #[must_use]
+    pub fn basis(&self) -> String {
+        format!("{:016x}", hash(&(self.compared, &self.changes, &self.loss.outline)))
+    }
+
+    /// Makes [`Report::basis`] depend on the present state of an object of the file.
+    pub(crate) fn depend_on(&mut self, present: &impl fmt::Debug) {
+        self.compared = hash(&(self.compared, present));
+    }
+
     /// The form that `restore --json` prints and the HTTP API returns.
     #[must_use]
     pub fn to_json(&self, dry_run: bool) -> Value {
@@ -143,8 +162,17 @@ impl Report {
             "changes": changes.collect::<Value>(),
             "unchanged": self.unchanged,
             "notes": notes.collect::<Value>(),
+            "loss": self.loss.to_json(),
+            "basis": self.basis(),
         })
     }
+}
+
+/// The same on every broker of one build.
+fn hash(value: &impl fmt::Debug) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    format!("{value:?}").hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Most problems that one error message lists.

@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 
 use super::Route;
 use super::input::{Parameters, Segments};
+use super::loss_log::LossLog;
 use crate::caller::Caller;
 use crate::error::ApiError;
 use crate::gateway::Tag;
@@ -44,9 +45,11 @@ pub(super) fn routes() -> Vec<Route> {
         route
             .query("report", json!(true), "Answer with the changes and with what was left out")
             .query("dry_run", json!(true), "Answer with that report, and change nothing")
+            .query("basis", json!("5f0c"), "Import only if the dry run with this basis still holds")
             .body(example_document(), &[])
             .returns(example_report())
             .status(204, "Imported")
+            .status(409, "The dry run is outdated, and nothing was imported")
     });
     exports.into_iter().chain(imports).collect()
 }
@@ -93,6 +96,12 @@ async fn import(
     if dry_run {
         return Ok(Json(plan.report().to_json(true)).into_response());
     }
+    if query.text("basis").is_some_and(|basis| basis != plan.report().basis()) {
+        let reason = "nothing was imported, because the cluster has changed since the preview";
+        return Err(ApiError::new(StatusCode::CONFLICT, "conflict", reason));
+    }
+    // An import that stops partway may have set the policies.
+    LossLog::of_import(plan.report().loss.clone()).write();
     let report = plan.apply(&caller).await?;
     // Most tools read no answer, so the log is where their users learn what was left out.
     for note in report.notes.iter().take(NOTES_LOGGED_MAX) {
@@ -153,6 +162,8 @@ fn example_report() -> Value {
         "dry_run": true,
         "changes": [{"action": "update", "kind": "policy", "vhost": "/", "name": "ttl", "detail": "priority"}],
         "unchanged": 12,
+        "basis": "5f0c",
+        "loss": {"destructive": true, "dropped_messages": 9, "destroyed_messages": 9, "deleted_queues": 0, "warnings": ["text"]},
         "notes": [{"kind": "shovel", "vhost": "/", "name": "log", "skipped": true, "text": "src-uri is missing"}],
     })
 }

@@ -17,6 +17,7 @@ mod input;
 mod limits;
 mod links;
 mod listing;
+mod loss_log;
 mod messages;
 mod nodes;
 mod openapi;

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::input::{Fields, Segments};
 use super::listing::Listing;
+use super::loss_log::LossLog;
 use super::parameters::delete_of;
 use super::{Answer, Route, Status, Written, merge, put_status, scope};
 use crate::{ApiError, Caller};
@@ -44,7 +45,10 @@ async fn put(caller: Caller, path: Segments, body: Fields) -> Status {
     let client = scope::client(&caller, &path).await?;
     let name = ParameterName::new(path.get("name"))?;
     let policy = Parameter::new(Component::OperatorPolicy, name, body.json().to_string());
-    Ok(put_status(client.put_parameter(policy).await? == PutOutcome::Created))
+    let log = LossLog::of_parameter(&client, &policy).await;
+    let outcome = client.put_parameter(policy).await?;
+    log.write();
+    Ok(put_status(outcome == PutOutcome::Created))
 }
 
 async fn delete(caller: Caller, path: Segments) -> Status {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::input::{Fields, Parameters, Segments, missing};
 use super::listing::Listing;
+use super::loss_log::LossLog;
 use super::{Answer, Route, Status, Written, merge, put_status, scope};
 use crate::{ApiError, Caller, Tag};
 
@@ -63,7 +64,9 @@ async fn put(caller: Caller, path: Segments, body: Fields) -> Status {
     let name = ParameterName::new(path.get("name"))?;
     let mut parameter = Parameter::new(component, name, value);
     parameter.owner = body.nonempty("owner")?.map(UserName::new).transpose()?;
+    let log = LossLog::of_parameter(&client, &parameter).await;
     let outcome = client.put_parameter(parameter).await?;
+    log.write();
     Ok(put_status(outcome == PutOutcome::Created))
 }
 
@@ -76,7 +79,12 @@ pub(super) async fn delete_of(component: Component, caller: &Caller, path: &Segm
     caller.require(Tag::Policymaker)?;
     let client = scope::client(caller, path).await?;
     let name = ParameterName::new(path.get("name"))?;
+    let log = match component == Component::OperatorPolicy {
+        true => LossLog::of_deleting(&client, name.as_str(), true).await,
+        false => LossLog::default(),
+    };
     let existed = client.delete_parameter(component, name).await?;
+    log.write();
     found(existed)
 }
 

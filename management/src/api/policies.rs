@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 
 use super::input::{Fields, Segments, missing};
 use super::listing::Listing;
+use super::loss_log::LossLog;
 use super::{Answer, Route, Status, Written, merge, put_status, scope};
+use crate::operations::policy_preview::Rule;
 use crate::{ApiError, Caller, Tag};
 
 const ONE: &str = "/api/policies/{vhost}/{name}";
@@ -54,13 +56,19 @@ async fn put(caller: Caller, path: Segments, body: Fields) -> Status {
         return Err(ApiError::bad_request(format!("'{key}' is not a recognised policy setting")));
     }
     let details = policy::parse(path.get("name"), body.json())?.details;
-    Ok(put_status(client.put(Put::Policy(details)).await? == PutOutcome::Created))
+    let log = LossLog::of_setting(&client, &Rule::of_policy(&details)?).await;
+    let outcome = client.put(Put::Policy(details)).await?;
+    log.write();
+    Ok(put_status(outcome == PutOutcome::Created))
 }
 
 async fn delete(caller: Caller, path: Segments) -> Status {
     caller.require(Tag::Policymaker)?;
     let client = scope::client(&caller, &path).await?;
-    client.delete_policy(find(&client, &path).await?.policy.name).await?;
+    let name = find(&client, &path).await?.policy.name;
+    let log = LossLog::of_deleting(&client, name.as_str(), false).await;
+    client.delete_policy(name).await?;
+    log.write();
     Ok(StatusCode::NO_CONTENT)
 }
 

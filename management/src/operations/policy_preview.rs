@@ -2,26 +2,46 @@
 //! operator policy apply to a name, so a change can switch another off or on, and drop messages.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use bellwether_client::Client;
-use bellwether_definitions::policy_effect::{DropLimits, Situation, winner, with_rule};
+use bellwether_definitions::policy_effect::{Additions, Loss, Situation, winner, with_rule};
 pub use bellwether_definitions::policy_effect::{ReadError as PreviewError, Rule};
-
-use super::text::counted;
-
-/// The names in one warning. The others are only counted.
-const NAMED_MAX: usize = 5;
+use bellwether_definitions::wording::listed;
+use serde_json::{Value, json};
 
 /// The result of [`preview`] and of [`preview_deletion`].
 #[derive(Debug, Default)]
 pub struct Preview {
     /// The queues and exchanges that would get the policy.
     pub applies_to: u64,
-    /// About how many messages would leave their queues at once. `None` if a leader did not answer.
-    pub dropped_messages: Option<u64>,
-    /// Sentences without a full stop.
-    pub warnings: Vec<String>,
+    /// How the policies replace each other, in sentences without a full stop.
+    remarks: Vec<String>,
+    pub loss: Loss,
+}
+
+impl Preview {
+    /// For a cluster that did not answer. `may_tighten` is whether the change can lower a limit.
+    #[must_use]
+    pub fn unknown(error: &PreviewError, may_tighten: bool) -> Preview {
+        let text = "it is unknown whether this displaces another policy or drops messages";
+        let mut preview =
+            Preview { remarks: vec![format!("{text}: {error}")], ..Preview::default() };
+        preview.loss.is_unknown = may_tighten;
+        preview
+    }
+
+    pub fn warnings(&self) -> impl Iterator<Item = &String> {
+        self.remarks.iter().chain(&self.loss.warnings)
+    }
+
+    /// The form of the commands' `--json` and of the HTTP API.
+    #[must_use]
+    pub fn to_json(&self) -> Value {
+        let mut value = self.loss.to_json();
+        value["applies_to"] = self.applies_to.into();
+        value["warnings"] = json!(Vec::from_iter(self.warnings()));
+        value
+    }
 }
 
 /// What happens to a queue or an exchange.
@@ -59,7 +79,7 @@ pub async fn preview_deletion(
     let situation = Situation::read(client).await?;
     let before = &situation.rules;
     let Some(rule) = winner(before, of_operator, |rule| rule.name == name) else {
-        return Ok(Preview { dropped_messages: Some(0), ..Preview::default() });
+        return Ok(Preview::default());
     };
     let after = before.iter().filter(|other| !rule.replaces(other)).cloned().collect();
     Edit { rule, is_deletion: true, before, after }.preview(client, &situation).await
@@ -76,8 +96,8 @@ impl Edit<'_> {
         let mut preview = Preview::default();
         let mut changes: BTreeMap<Change<'_>, Vec<String>> = BTreeMap::new();
         for queue in &situation.queues {
-            let change = self.change_of(&|rule| rule.matches(queue), &mut preview);
-            let skip = self.rule.unsupported_key(queue).filter(|_| !self.is_deletion);
+            let change = self.change_of(&|rule| rule.matches(queue.into()), &mut preview);
+            let skip = self.rule.unsupported_key(queue.into()).filter(|_| !self.is_deletion);
             for change in change.into_iter().chain(skip.map(Change::SkipsForKey)) {
                 changes.entry(change).or_default().push(format!("queue {}", queue.summary.name));
             }
@@ -90,10 +110,11 @@ impl Edit<'_> {
         }
         if let Some(keys) = self.keys_lost_of(&self.rule.name) {
             let (noun, name) = (self.rule.noun(), &self.rule.name);
-            preview.warnings.push(format!("this replaces {noun} {name}, which also set {keys}"));
+            preview.remarks.push(format!("this replaces {noun} {name}, which also set {keys}"));
         }
-        preview.warnings.extend(changes.iter().map(|(change, names)| self.describe(change, names)));
-        self.add_drops(situation, &mut preview);
+        preview.remarks.extend(changes.iter().map(|(change, names)| self.describe(change, names)));
+        let limits = situation.changes(&self.after, false);
+        preview.loss = Loss::estimate(client, &limits, &Additions::default()).await?;
         Ok(preview)
     }
 
@@ -148,58 +169,5 @@ impl Edit<'_> {
                  each type"
             ),
         }
-    }
-
-    fn add_drops(&self, situation: &Situation, preview: &mut Preview) {
-        let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
-        let mut losing = Vec::new();
-        let mut unknown = Vec::new();
-        let mut expiring = Vec::new();
-        for queue in &situation.queues {
-            let name = &queue.summary.name;
-            let old = DropLimits::of(queue, self.before);
-            let new = DropLimits::of(queue, &self.after);
-            let Some(activity) = &queue.activity else {
-                unknown.extend(new.is_below(&old).then(|| format!("queue {name}")));
-                continue;
-            };
-            let excess = new.excess(activity, now_ms);
-            if new.is_below(&old) && excess > 0 {
-                let how = if new.has_dead_letter_exchange { " as dead letters" } else { "" };
-                let mut text = format!("{excess} from queue {name}{how}");
-                if new.is_over_bytes(activity) {
-                    text += &format!(" (up to {} if their sizes differ)", activity.ready);
-                }
-                losing.push((excess, text));
-            }
-            if new.expires_before(&old) && activity.consumers == 0 && activity.ready > 0 {
-                expiring.push(format!("queue {name} with {}", messages(activity.ready)));
-            }
-        }
-        losing.sort_by_key(|(excess, _)| std::cmp::Reverse(*excess));
-        let total = losing.iter().map(|(excess, _)| excess).sum();
-        let losing: Vec<String> = losing.into_iter().map(|(_, text)| text).collect();
-        preview.dropped_messages = unknown.is_empty().then_some(total);
-        for (intro, names) in [
-            (format!("this drops about {} at once:", messages(total)), losing),
-            ("no leader has said how many messages this drops from".to_owned(), unknown),
-            ("unless they are used, the new expiry deletes".to_owned(), expiring),
-        ] {
-            if !names.is_empty() {
-                preview.warnings.push(format!("{intro} {}", listed(&names)));
-            }
-        }
-    }
-}
-
-fn messages(count: u64) -> String {
-    counted(count, "message", "messages")
-}
-
-fn listed(names: &[String]) -> String {
-    let first = names[..names.len().min(NAMED_MAX)].join(", ");
-    match names.len().saturating_sub(NAMED_MAX) {
-        0 => first,
-        more => format!("{first} and {}", counted(more as u64, "other", "others")),
     }
 }

@@ -3,28 +3,11 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bellwether_client::{BrokerId, HeaderValue, VirtualHost};
+pub use bellwether_definitions::wording::{counted, grouped};
 use serde_json::{Value, json};
 
 /// Minimum similarity, from 0 to 1, for a "did you mean" suggestion.
 const SUGGESTION_THRESHOLD: f64 = 0.75;
-
-/// Formats a count with a singular or plural noun: `1 queue`, `2 queues`.
-pub fn counted(number: u64, one: &str, many: &str) -> String {
-    format!("{} {}", grouped(number), if number == 1 { one } else { many })
-}
-
-/// Formats `number` with thousands separators.
-pub fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
 
 /// A size with at most four digits, such as `512B` or `1.5MiB`.
 pub fn size(bytes: u64) -> String {

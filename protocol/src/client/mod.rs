@@ -13,6 +13,7 @@ mod deduplication;
 mod diagnostics;
 mod dry_run;
 mod exchanges;
+mod failure;
 mod frames;
 mod leftovers;
 mod lifetime;
@@ -35,7 +36,7 @@ pub mod stats;
 mod topology;
 mod wire;
 
-pub use account_requests::{AccountRequest, AccountResponse, Put};
+pub use account_requests::{AccountRequest, AccountResponse, PolicyBatch, Put};
 pub use accounts::{
     Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, PutOutcome, TopicPermission,
     VirtualHostOptions, VirtualHostSummary, limit, tag,
@@ -68,6 +69,7 @@ pub use dry_run::{Backlog, DryRun};
 pub use exchanges::{
     Binding, Destination, ExchangeKind, ExchangeOptions, ExchangeSummary, QueueBinding,
 };
+pub use failure::{FAILURE_HEADER, Failure, RETRY_AFTER_MS_MAX};
 pub use frames::{
     BrokerFrame, ClientFrame, Deliver, DeliveredRun, Hello, Publish, ROUTE_UNCERTAIN, Settle,
     Settlement, Welcome, Withheld,
@@ -91,7 +93,7 @@ pub use relay::{
     AddedBinding, Announcement, BrokerRole, DocumentVersion, Flow, Modification, PeerReport,
     RelayAttach, RelayCounts, RelayRequest, RelayRequeue, RequeueCause,
 };
-pub use request::{Claim, Drain, Request};
+pub use request::{Claim, Drain, Request, StopStep};
 pub use response::{
     AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, DeadLetters, MoveKind, Overflow,
     PlannedMove, QueueClass, QueueCounts, QueueLimits, QueueOptions, QueueSummary, Response,

@@ -5,7 +5,9 @@ use bellwether_amqp::options::{
     PolicySettings, QueueType, Settings, cap, default_delivery_limit, key, resolve,
 };
 use bellwether_coordinator::records::{OperatorCap, QueueBehavior, QueueDefinition};
-use bellwether_protocol::client::{Lifetime, QueueLimits, QueueOptions, RetryDelays};
+use bellwether_protocol::client::{
+    Lifetime, Overflow, PolicyBatch, QueueLimits, QueueOptions, RetryDelays,
+};
 use bellwether_protocol::deduplication::Deduplication;
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use bellwether_protocol::stream::interval_ms;
@@ -14,8 +16,14 @@ use bellwether_protocol::topic_log::is_topic_log;
 /// The argument of a delay queue that holds [`Deduplication::generation`].
 pub(crate) const GENERATION_ARGUMENT: &str = "x-bellwether-generation";
 
+/// The argument of a queue whose `x-expires` is the broker's default, which a policy may also raise.
+pub const DEFAULT_EXPIRES_ARGUMENT: &str = "x-bellwether-default-expires";
+
 const OF_EARLIER_RELEASE: &str = "an earlier release declared the queue; to deduplicate, set a \
     policy, or delete the queue and declare it again";
+
+const WHILE_STAGED: &str = "an import has not finished, and the queue has that import's policies; \
+    if the import has stopped, run it again";
 
 /// A queue's options in effect, without defaults.
 pub(crate) struct Effective {
@@ -27,6 +35,8 @@ pub(crate) struct Effective {
     pub operator_cap: Option<OperatorCap>,
     /// A policy that the queue otherwise ignores says `at-most-once`.
     pub drops_failures: bool,
+    /// An import may still be creating the route of its dead letters.
+    awaits_routes: bool,
 }
 
 impl Effective {
@@ -47,6 +57,13 @@ impl Effective {
             own.disable_deduplication(OF_EARLIER_RELEASE);
         }
         let mut settings = resolve(kind, &own, policy);
+        let has_default_expiry = declared
+            .amqp
+            .as_ref()
+            .is_some_and(|it| it.arguments.get(DEFAULT_EXPIRES_ARGUMENT).is_some());
+        if has_default_expiry && let Some(expires_ms) = policy.settings.count(key::EXPIRES) {
+            settings.set(key::EXPIRES, expires_ms);
+        }
         if !is_delay_queue(declared) {
             settings.disable_incomplete_deduplication(kind);
         }
@@ -67,7 +84,22 @@ impl Effective {
             byte_limit_counts_backlog: false,
             operator_cap: None,
             drops_failures: false,
+            awaits_routes: false,
         }
+    }
+
+    /// Turns off what drops stored messages. A TTL stays, because a message that arrived without
+    /// one would never leave a wait queue.
+    pub fn suspend_drops(&mut self) {
+        let settings = &mut self.settings;
+        let drops_head =
+            self.kind == QueueType::Stream || settings.limits().overflow == Overflow::DropHead;
+        settings.ignore(PolicyBatch::IGNORED_WHILE_STAGED, WHILE_STAGED);
+        let lengths = [key::MAX_LENGTH, key::MAX_BYTES].into_iter().filter(|_| drops_head);
+        for key in lengths.chain([key::MAX_AGE, key::EXPIRES]) {
+            settings.disable(key, "an import has not finished");
+        }
+        self.awaits_routes = true;
     }
 
     /// The declared definition with these options and the defaults.
@@ -109,6 +141,7 @@ impl Effective {
             ignores_priorities: settings.flag(key::IGNORE_PRIORITIES),
             forbids_requeue: settings.count(key::DELIVERY_LIMIT) == Some(0),
             drops_unroutable: has_exchange
+                && !self.awaits_routes
                 && *kind != QueueType::Native
                 && settings.text(key::DEAD_LETTER_STRATEGY) != Some("at-least-once"),
             keeps_failures: has_exchange

@@ -3,7 +3,7 @@
 //! already has its policy applied.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use bellwether_amqp::options::{PolicySettings, Settings, key};
@@ -11,7 +11,7 @@ use bellwether_coordinator::coordinator::Path;
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     OperatorCap, ParametersRecord, PoliciesRecord, QueueDefinition, ReplicationSettings,
-    StoredParameter,
+    StagedPolicies, StoredParameter,
 };
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::{
@@ -24,7 +24,7 @@ use serde_json::json;
 use tracing::warn;
 
 use super::Catalog;
-use super::effective::Effective;
+use super::effective::{Effective, is_internal};
 use super::operator_policy::OperatorPolicy;
 use super::policy_target::Target;
 use crate::users::PatternCache;
@@ -63,6 +63,14 @@ struct Resolved<'a> {
     operator_policy: Option<&'a CompiledOperatorPolicy>,
 }
 
+/// The policies of an unfinished import, and the queues to which they already apply.
+#[derive(Debug)]
+struct Staged {
+    queues: BTreeSet<String>,
+    policies: Vec<CompiledPolicy>,
+    operator_policies: Vec<CompiledOperatorPolicy>,
+}
+
 /// The policies of all virtual hosts.
 #[derive(Debug, Default)]
 pub struct Policies {
@@ -70,6 +78,7 @@ pub struct Policies {
     by_host: HashMap<VirtualHost, Vec<CompiledPolicy>>,
     /// In the same order. Has no empty list.
     operator_policies: HashMap<VirtualHost, Vec<CompiledOperatorPolicy>>,
+    staged: HashMap<VirtualHost, Staged>,
     /// The type of the queues that declare none, where it is not `classic`.
     default_queue_types: HashMap<VirtualHost, String>,
     /// The virtual hosts that have `max-bytes`.
@@ -82,10 +91,22 @@ pub struct Policies {
 impl Policies {
     /// Replaces the policies of a virtual host with those in its document.
     pub fn replace(&mut self, host: &VirtualHost, record: Option<PoliciesRecord>) {
-        let Some(record) = record else {
+        self.staged.remove(host);
+        let Some(mut record) = record else {
             self.by_host.remove(host);
             return;
         };
+        if let Some(staged) = record.staged.take() {
+            let StagedPolicies { queues, policies, parameters, .. } = *staged;
+            let policies = self.compile(host, policies);
+            let operator_policies = self.compile_operator_policies(host, &parameters);
+            self.staged.insert(host.clone(), Staged { queues, policies, operator_policies });
+        }
+        let all = self.compile(host, record);
+        self.by_host.insert(host.clone(), all);
+    }
+
+    fn compile(&mut self, host: &VirtualHost, record: PoliciesRecord) -> Vec<CompiledPolicy> {
         let matching = |details: PolicyDetails| match self.patterns.compile(&details.policy.pattern)
         {
             Ok(pattern) => {
@@ -106,11 +127,24 @@ impl Policies {
         all.sort_by_key(|one| {
             (Reverse(one.details.policy.priority), one.details.policy.name.clone())
         });
-        self.by_host.insert(host.clone(), all);
+        all
     }
 
     /// Replaces the operator policies of a virtual host with those among its parameters.
     pub fn replace_operator_policies(&mut self, host: &VirtualHost, record: &ParametersRecord) {
+        let all = self.compile_operator_policies(host, record);
+        if all.is_empty() {
+            self.operator_policies.remove(host);
+        } else {
+            self.operator_policies.insert(host.clone(), all);
+        }
+    }
+
+    fn compile_operator_policies(
+        &mut self,
+        host: &VirtualHost,
+        record: &ParametersRecord,
+    ) -> Vec<CompiledOperatorPolicy> {
         let mut all = Vec::new();
         for stored in record.of(Component::OperatorPolicy) {
             match self.compile_operator_policy(stored) {
@@ -123,11 +157,7 @@ impl Policies {
         }
         // The sort is stable, and the record is sorted by name.
         all.sort_by_key(|one| Reverse(one.policy.priority));
-        if all.is_empty() {
-            self.operator_policies.remove(host);
-        } else {
-            self.operator_policies.insert(host.clone(), all);
-        }
+        all
     }
 
     fn compile_operator_policy(
@@ -198,14 +228,19 @@ impl Policies {
         let host = &declared.virtual_host;
         let name = declared.name.as_str();
         let mut target = Target::new(declared, self.queue_type(declared));
-        let chosen = self.by_host.get(host).into_iter().flatten().find(|one| {
+        let staged = self.staged.get(host).filter(|staged| staged.queues.contains(name));
+        let (policies, operator_policies) = match staged {
+            Some(staged) => (Some(&staged.policies), Some(&staged.operator_policies)),
+            None => (self.by_host.get(host), self.operator_policies.get(host)),
+        };
+        let chosen = policies.into_iter().flatten().find(|one| {
             let PolicyDetails { policy, apply_to, .. } = &one.details;
             let implied = policy.options.concerns_queues().then_some(ApplyTo::Queues);
             apply_to.or(implied).is_some_and(|apply_to| target.is_among(apply_to))
                 && one.pattern.permits(name)
                 && target.accepts("policy", policy.name.as_str(), &one.for_queues)
         });
-        let operator_policy = self.operator_policies.get(host).into_iter().flatten().find(|one| {
+        let operator_policy = operator_policies.into_iter().flatten().find(|one| {
             target.is_among(one.policy.apply_to)
                 && one.pattern.permits(name)
                 && target.accepts("operator policy", &one.name, &one.caps)
@@ -215,6 +250,9 @@ impl Policies {
         let retries = policy.and_then(|policy| policy.options.limits.retries);
         let caps = operator_policy.map(|one| &one.caps);
         let mut effective = Effective::new(declared, target.kind, given, retries, caps);
+        if staged.is_some() && !is_internal(declared) {
+            effective.suspend_drops();
+        }
         let counting = [
             chosen.filter(|one| one.counts_backlog).map(|one| &one.for_queues),
             operator_policy.filter(|one| one.counts_backlog).map(|one| &one.caps),
@@ -224,7 +262,7 @@ impl Policies {
         effective.byte_limit_counts_backlog =
             byte_limit.is_some() && counting.into_iter().flatten().any(is_source);
         let operator_policy = operator_policy.or_else(|| {
-            let mut all = self.operator_policies.get(host).into_iter().flatten();
+            let mut all = operator_policies.into_iter().flatten();
             all.find(|one| {
                 target.is_internal_among(one.policy.apply_to) && one.pattern.permits(name)
             })

@@ -135,6 +135,8 @@ pub(crate) struct Tree {
     pub format: ClusterFormat,
     pub users: UserEntries,
     pub policies: Policies,
+    /// The documents that `policies` holds.
+    pub policy_documents: HashMap<VirtualHost, Document>,
     /// Has no empty record.
     pub parameters: BTreeMap<VirtualHost, Arc<ParametersRecord>>,
     /// The virtual hosts that were added.
@@ -276,6 +278,10 @@ impl Tree {
             }
             PathKind::Policies(host) => {
                 let record = bytes.map(PoliciesRecord::parse).transpose()?;
+                match document {
+                    Some(document) => self.policy_documents.insert(host.clone(), document.clone()),
+                    None => self.policy_documents.remove(&host),
+                };
                 self.policies.replace(&host, record);
                 self.apply_policies(&host, changes);
             }

@@ -4,6 +4,7 @@
 //! never moves backwards.
 
 mod full_read;
+mod policy_pairs;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -351,7 +352,10 @@ impl Watcher {
         synced: bool,
     ) -> Result<(), ReadError> {
         let begun = std::time::Instant::now();
-        let mut documents = session.read_many(paths).await?;
+        let (pairs, paths) = self.read_policy_pairs(session, paths).await?;
+        let paths = &*paths;
+        let mut documents =
+            if paths.is_empty() { Vec::new() } else { session.read_many(paths).await? };
         if self.would_remove_live_log(paths, &documents) {
             session.sync().await?;
             documents = session.read_many(paths).await?;
@@ -361,6 +365,9 @@ impl Watcher {
         let mut changes = Changes::default();
         {
             let mut tree = self.shared.tree_mut();
+            for (path, document) in &pairs {
+                tree.apply(path, document.as_ref(), synced, &mut changes);
+            }
             for (path, document) in paths.iter().zip(&documents) {
                 tree.apply(path, document.as_ref(), synced, &mut changes);
             }

@@ -14,6 +14,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, PolicyName, VirtualHost};
+use bytes::Bytes;
 use serde_json::json;
 use tokio::time::Instant;
 use tracing::info;
@@ -75,15 +76,18 @@ pub(super) fn checked(details: impl Into<PolicyDetails>) -> Result<PolicyDetails
 /// The write that applies a change and its outcome, or `None` if it is already applied.
 pub(super) type NextWrite = Result<Option<(Write, PutOutcome)>, ErrorBody>;
 
+/// Like [`NextWrite`], for several documents.
+pub(super) type NextWrites = Result<Option<(Vec<Write>, PutOutcome)>, ErrorBody>;
+
 /// A change to the policies of a virtual host.
 #[derive(Clone, Debug)]
-enum Change {
+pub(super) enum Change {
     Set(Box<PolicyDetails>),
     Delete(PolicyName),
 }
 
 impl Change {
-    fn to_event(&self, host: &VirtualHost) -> Event {
+    pub fn to_event(&self, host: &VirtualHost) -> Event {
         match self {
             Change::Set(details) => policy_set(host, details),
             Change::Delete(name) => Event::change(
@@ -95,6 +99,12 @@ impl Change {
 
     fn to_write(&self, path: Path, present: Option<&Document>) -> NextWrite {
         let mut record = read(present).map_err(|error| exchanges::unreadable(&error))?;
+        let outcome = self.apply(&mut record)?;
+        Ok(outcome.map(|outcome| (replace(&path, present, record.to_bytes()), outcome)))
+    }
+
+    /// `None` if the record already has the change.
+    pub fn apply(&self, record: &mut PoliciesRecord) -> Result<Option<PutOutcome>, ErrorBody> {
         let name = match self {
             Change::Set(details) => &details.policy.name,
             Change::Delete(name) => name,
@@ -129,12 +139,15 @@ impl Change {
             (Change::Delete(_), Ok(at)) => drop(record.policies.remove(at)),
             (Change::Delete(_), Err(_)) => return Ok(None),
         }
-        let bytes = record.to_bytes();
-        let write = match present {
-            None => create(&path, bytes),
-            Some(document) => Write::Set { path, bytes, version: document.version },
-        };
-        Ok(Some((write, if at.is_ok() { PutOutcome::Updated } else { PutOutcome::Created })))
+        Ok(Some(if at.is_ok() { PutOutcome::Updated } else { PutOutcome::Created }))
+    }
+}
+
+/// The write that gives a document these bytes, unless it has changed since it was read.
+pub(super) fn replace(path: &Path, present: Option<&Document>, bytes: Bytes) -> Write {
+    match present {
+        None => create(path, bytes),
+        Some(document) => Write::Set { path: path.clone(), bytes, version: document.version },
     }
 }
 
@@ -142,7 +155,7 @@ fn has_byte_limit(details: &PolicyDetails) -> bool {
     PolicySettings::of(details).settings.has(key::MAX_BYTES)
 }
 
-fn read(document: Option<&Document>) -> Result<PoliciesRecord, RecordError> {
+pub(super) fn read(document: Option<&Document>) -> Result<PoliciesRecord, RecordError> {
     let mut record = match document {
         Some(document) => PoliciesRecord::parse(&document.bytes)?,
         None => PoliciesRecord::default(),
@@ -228,29 +241,42 @@ impl Declarations {
         dry_run: bool,
         deadline: Instant,
     ) -> Result<PutOutcome, ErrorBody> {
+        let to_writes = |present: &[Option<Document>]| -> NextWrites {
+            Ok(to_write(present[0].as_ref())?.map(|(write, outcome)| (vec![write], outcome)))
+        };
+        let paths = std::slice::from_ref(path);
+        self.change_host_documents(at_start, paths, &to_writes, dry_run, deadline).await
+    }
+
+    /// Like [`Declarations::change_host_document`], for several documents in one transaction.
+    pub(super) async fn change_host_documents(
+        &self,
+        at_start: HostAtStart<'_>,
+        paths: &[Path],
+        to_writes: &(impl Fn(&[Option<Document>]) -> NextWrites + Sync),
+        dry_run: bool,
+        deadline: Instant,
+    ) -> Result<PutOutcome, ErrorBody> {
         let next = |session: Arc<dyn Coordinator>| async move {
-            // Another broker may have just changed the document.
+            // Another broker may have just changed the documents.
             session.sync().await?;
-            Ok(to_write(session.read(path).await?.as_ref()))
+            Ok(to_writes(&session.read_many(paths).await?))
         };
         let done = |session| async move { Ok(matches!(next(session).await?, Ok(None))) };
         for _ in 0..RACES_MAX {
-            let (write, outcome) = match self.catalog.read_with_retry(deadline, next).await?? {
-                Some((write, outcome)) => (Some(write), outcome),
+            let (writes, outcome) = match self.catalog.read_with_retry(deadline, next).await?? {
+                Some((writes, outcome)) => (Some(writes), outcome),
                 None => (None, PutOutcome::Unchanged),
             };
-            if let Some(write) = write.filter(|_| !dry_run)
-                && self
-                    .writer
-                    .decide([vec![write], at_start.checks()].concat(), deadline, done)
-                    .await?
+            if let Some(writes) = writes.filter(|_| !dry_run)
+                && self.writer.decide([writes, at_start.checks()].concat(), deadline, done).await?
                     != Decision::Done
             {
                 self.prepare_host_checks(at_start, deadline).await?;
-                self.writer.create_parents(std::slice::from_ref(path)).await?;
+                self.writer.create_parents(paths).await?;
                 continue;
             }
-            self.catalog.refresh_paths(vec![path.clone()], deadline).await;
+            self.catalog.refresh_paths(paths.to_vec(), deadline).await;
             return Ok(outcome);
         }
         Err(raced())

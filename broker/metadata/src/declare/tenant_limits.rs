@@ -2,7 +2,7 @@
 //! its links, but not the limit on its size, so a tenant's shovels cannot keep them out.
 
 use bellwether_amqp::options::{key, read_limits};
-use bellwether_coordinator::coordinator::{Document, Path, Write};
+use bellwether_coordinator::coordinator::{Document, Path};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     LinkTerms, POLICIES_MAX, ParametersRecord, StoredParameter, UnknownFields,
@@ -15,15 +15,14 @@ use tokio::time::Instant;
 
 use super::Declarations;
 use super::exchanges::unreadable;
-use super::policies::NextWrite;
-use super::queues::create;
+use super::policies::{NextWrite, replace};
 use crate::cache::operator_policy::OperatorPolicy;
 use crate::cache::refresh::REQUEST_TIMEOUT;
 
 /// The longest value, as JSON. With the links, the document stays below ZooKeeper's limit of 1 MB.
 const VALUE_BYTES_MAX: usize = 3 * 1024;
 
-enum Change {
+pub(super) enum Change {
     Limits(Vec<limit::Change>),
     OperatorPolicy(Value),
 }
@@ -50,7 +49,7 @@ impl Declarations {
 }
 
 impl Change {
-    fn parse(parameter: &Parameter) -> Result<Change, String> {
+    pub fn parse(parameter: &Parameter) -> Result<Change, String> {
         if parameter.value.len() > VALUE_BYTES_MAX {
             return Err(format!("the value is longer than {VALUE_BYTES_MAX} bytes"));
         }
@@ -84,6 +83,16 @@ impl Change {
     fn to_write(&self, put: &Parameter, path: &Path, present: Option<&Document>) -> NextWrite {
         let parsed = present.map(|document| ParametersRecord::parse(&document.bytes)).transpose();
         let mut record = parsed.map_err(|error| unreadable(&error))?.unwrap_or_default();
+        let outcome = self.apply(put, &mut record)?;
+        Ok(outcome.map(|outcome| (replace(path, present, record.to_bytes()), outcome)))
+    }
+
+    /// `None` if the record already has the change.
+    pub fn apply(
+        &self,
+        put: &Parameter,
+        record: &mut ParametersRecord,
+    ) -> Result<Option<PutOutcome>, ErrorBody> {
         let is_full = record.of(put.component).count() >= POLICIES_MAX;
         let all = &mut record.parameters;
         let key = (put.component.name(), put.name.as_str());
@@ -109,12 +118,7 @@ impl Change {
             }
             (Err(index), Some(value)) => all.insert(index, stored(put, value)),
         }
-        let bytes = record.to_bytes();
-        let write = match present {
-            None => create(path, bytes),
-            Some(document) => Write::Set { path: path.clone(), bytes, version: document.version },
-        };
-        Ok(Some((write, if at.is_ok() { PutOutcome::Updated } else { PutOutcome::Created })))
+        Ok(Some(if at.is_ok() { PutOutcome::Updated } else { PutOutcome::Created }))
     }
 }
 

@@ -11,6 +11,7 @@ use bellwether_broker::{Initialize, LocalAccess};
 use bellwether_client::admin::UserName;
 use bellwether_client::dialer::{Dialed, Dialer};
 use bellwether_client::{BrokerId, Client, VirtualHost};
+use bellwether_definitions::policy_effect::Loss;
 use bellwether_definitions::{Cluster, Document, Existing, Import, Login};
 use futures::future::BoxFuture;
 use tracing::{info, warn};
@@ -104,6 +105,7 @@ impl File {
         }
         let existing = if self.is_strict { Existing::Replace } else { Existing::ReplaceOrSkip };
         let plan = Import::plan(broker, document, existing, Login::Native).await?;
+        log_loss(&plan.report().loss);
         let report = plan.apply(broker).await?;
         for note in report.notes {
             match note.skipped {
@@ -138,7 +140,11 @@ impl File {
         if self.is_strict {
             planned.refuse_conflicts()?;
         }
-        planned.create().await?;
+        let created = planned.create().await;
+        let mut loss = Loss::default();
+        loss.add(&host, planned.plan.loss.clone());
+        log_loss(&loss);
+        created?;
         planned.restore_users().await?;
         Ok(planned.conflicts().to_vec())
     }
@@ -148,6 +154,13 @@ impl File {
         let client = broker.client(&VirtualHost::default()).await.map_err(Failure::NotDone)?;
         let accounts = client.accounts(false).await?;
         Ok(accounts.iter().any(|account| account.user == *user).then_some(user))
+    }
+}
+
+/// Nobody can be asked while a broker starts.
+fn log_loss(loss: &Loss) {
+    for estimate in &loss.warnings {
+        warn!(change = "import definitions", estimate, "a change of policies drops messages");
     }
 }
 

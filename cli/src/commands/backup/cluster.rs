@@ -13,6 +13,7 @@ use serde_json::json;
 use super::data::expiry_note;
 use super::{BackupArgs, RestoreArgs, Terminal};
 use crate::commands::ClientArgs;
+use crate::commands::policy_change::print_loss;
 use crate::commands::table::{counted, print_json, print_line};
 use crate::outcome::Failure;
 use crate::signals::Signals;
@@ -30,7 +31,9 @@ pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let connections = Connections::new(&args.client);
     let mut restore =
         Restore::prepare(args.options(), &connections, args.without_links, args.dry_run).await?;
+    print_loss(&restore.loss);
     if !args.dry_run {
+        args.consent.require(&restore.loss)?;
         restore.run(&mut Signals::catch()?).await?;
     }
     print_restore_report(args, &restore)
@@ -93,7 +96,7 @@ fn print_restore_report(args: &RestoreArgs, restore: &Restore<'_>) -> Result<(),
         return print_json(&json!({
             "dry_run": args.dry_run, "virtual_hosts": restore.virtual_hosts(),
             "users": restore.users(), "messages": messages, "expire_on_arrival": expired,
-            "warnings": restore.warnings,
+            "warnings": restore.warnings, "loss": restore.loss.to_json(),
         }));
     }
     print_line(&format!(

@@ -9,6 +9,7 @@ use bellwether_backup::own_permissions;
 use serde_json::json;
 
 use super::{BackupArgs, RestoreArgs, Terminal};
+use crate::commands::policy_change::print_loss;
 use crate::commands::table::{counted, print_json, print_line};
 use crate::outcome::Failure;
 use crate::signals::Signals;
@@ -85,7 +86,15 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     if args.dry_run {
         planned.check(lacking.is_none()).await?;
         planned.report_remarks();
+        print_loss(&planned.plan.loss);
     } else {
+        let loss = planned.loss().await?;
+        print_loss(&loss);
+        args.consent.require(&loss)?;
+        if args.consent.asks(&loss) {
+            // Somebody may have created one of the objects meanwhile.
+            planned = Planned::new(args.options(), &client, &wanted).await?;
+        }
         let mut signals = Signals::catch()?;
         own_permissions::with_all(
             &client,
@@ -107,6 +116,7 @@ fn print_report(planned: &Planned<'_>, dry_run: bool, json: bool) -> Result<(), 
             "dry_run": dry_run, "exchanges": exchanges.len(), "queues": queues.len(),
             "bindings": bindings.len(), "policies": policies.len(), "settings": settings.len(), "users": users.len(),
             "parameters": plan.parameters.len(), "warnings": planned.warnings,
+            "loss": plan.loss.to_json(),
         }));
     }
     let verb = if dry_run { "would create" } else { "created" };

@@ -22,6 +22,7 @@ use self::piped::{Incoming, Outgoing, is_piped};
 use self::terminal::Terminal;
 use super::ClientArgs;
 use super::patterns::warn_if_regex;
+use super::policy_change::Consent;
 use super::table::{print_json, print_line, print_notice, print_warning};
 use crate::outcome::Failure;
 use crate::serve::reconfigure::ChangeableSettings;
@@ -121,6 +122,8 @@ pub struct RestoreArgs {
     /// Leave out shovels and federation upstreams. A later restore without this flag adds them
     #[arg(long, conflicts_with = "data")]
     without_links: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     client: ClientArgs,
 }

@@ -8,6 +8,7 @@ use bellwether_definitions::{Action, Cluster, Document, Existing, Import, Kind, 
 
 use super::RestoreArgs;
 use crate::commands::ClientArgs;
+use crate::commands::policy_change::print_loss;
 use crate::commands::table::{counted, print_json, print_line, print_notice};
 use crate::escape::escaped;
 use crate::outcome::Failure;
@@ -16,16 +17,23 @@ use crate::suggestions;
 
 /// Imports `file`. A virtual host that was chosen explicitly restricts the import to it.
 pub async fn restore(args: &RestoreArgs, file: &[u8]) -> Result<(), Failure> {
-    let into = suggestions::adds_vhost().then_some(&args.client.vhost);
-    let mut document = Document::parse(file, into)
-        .map_err(|why| Failure::Usage(format!("{}: {why}", args.file.display())))?;
-    if args.without_links {
-        document.remove_links();
-    }
-    document.skip_bindings_of_missing_queues();
+    let document = read(args, file)?;
     let cluster = Connections::open(&args.client).await?;
     let existing = if args.replace { Existing::Replace } else { Existing::Refuse };
-    let plan = Import::plan(&cluster, document, existing, Login::Native).await?;
+    let mut plan = Import::plan(&cluster, document, existing, Login::Native).await?;
+    print_loss(&plan.report().loss);
+    if !args.dry_run {
+        args.consent.require(&plan.report().loss)?;
+        if args.consent.asks(&plan.report().loss) {
+            let accepted = plan.report().basis();
+            plan = Import::plan(&cluster, read(args, file)?, existing, Login::Native).await?;
+            if plan.report().basis() != accepted {
+                let text = "nothing was imported, because the cluster has changed since the \
+                            question; run the command again";
+                return Err(Failure::NotDone(text.to_owned()));
+            }
+        }
+    }
     let skipped = plan.skipped_queues() as u64;
     let report = if args.dry_run { plan.report().clone() } else { apply(plan, &cluster).await? };
     match args.client.json {
@@ -37,6 +45,17 @@ pub async fn restore(args: &RestoreArgs, file: &[u8]) -> Result<(), Failure> {
     }
     let queues = counted(skipped, "queue", "queues");
     Err(Failure::NotDone(format!("the import is partly done: it skipped {queues}")))
+}
+
+fn read(args: &RestoreArgs, file: &[u8]) -> Result<Document, Failure> {
+    let into = suggestions::adds_vhost().then_some(&args.client.vhost);
+    let mut document = Document::parse(file, into)
+        .map_err(|why| Failure::Usage(format!("{}: {why}", args.file.display())))?;
+    if args.without_links {
+        document.remove_links();
+    }
+    document.skip_bindings_of_missing_queues();
+    Ok(document)
 }
 
 /// The first signal stops the import in order, and the second abandons it.

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::Named;
 use crate::commands::login;
-use crate::commands::policy_change::PolicyChange;
+use crate::commands::policy_change::{Consent, PolicyChange};
 use crate::commands::stream::partitioned;
 use crate::commands::table::{print_json, print_line, print_warning};
 use crate::outcome::Failure;
@@ -95,6 +95,8 @@ pub(super) struct FederateArgs {
     /// Policy priority; only the highest one applies when several policies match
     #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
     priority: i16,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 impl ShovelArgs {
@@ -203,7 +205,8 @@ impl FederateArgs {
             "priority": self.priority, "definition": definition,
         });
         let details = policy::parse(self.policy.as_str(), &body).map_err(Failure::usage)?.details;
-        PolicyChange::of_setting(client, &Rule::of_policy(&details).map_err(Failure::usage)?).await;
+        let rule = Rule::of_policy(&details).map_err(Failure::usage)?;
+        self.consent.require(PolicyChange::of_setting(client, &rule).await.loss())?;
         client.put(Put::Policy(details.clone())).await?;
         match json {
             true => print_json(&policy::to_json(&details, client.virtual_host())),

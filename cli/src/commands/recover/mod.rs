@@ -142,7 +142,7 @@ fn confirm_with_operator(
     confirm(warning(facts, chosen.replica.member), &question, yes, terminal, text)
 }
 
-fn confirm(
+pub(super) fn confirm(
     warning: Option<String>,
     question: &str,
     yes: bool,

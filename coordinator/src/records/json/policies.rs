@@ -8,11 +8,24 @@ use serde::{Deserialize, Serialize};
 
 use super::document;
 use super::limits::LimitsJson;
-use crate::records::{PoliciesRecord, UnknownEntryFields, UnknownFields};
+use crate::records::{
+    ParametersRecord, PoliciesRecord, StagedPolicies, UnknownEntryFields, UnknownFields,
+};
 
 #[derive(Serialize, Deserialize)]
 struct PoliciesJson {
     policies: Vec<PolicyJson>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    staged: Option<Box<StagedJson>>,
+    #[serde(flatten)]
+    unknown: UnknownFields,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StagedJson {
+    queues: BTreeSet<String>,
+    policies: PoliciesJson,
+    parameters: ParametersRecord,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -59,7 +72,15 @@ impl From<&PoliciesRecord> for PoliciesJson {
             ..PolicyJson::from(&details.policy)
         };
         let policies = record.policies.iter().map(json).collect();
-        Self { policies, unknown: record.unknown.clone() }
+        let staged = record.staged.as_ref().map(|staged| {
+            Box::new(StagedJson {
+                queues: staged.queues.clone(),
+                policies: PoliciesJson::from(&staged.policies),
+                parameters: staged.parameters.clone(),
+                unknown: staged.unknown.clone(),
+            })
+        });
+        Self { policies, staged, unknown: record.unknown.clone() }
     }
 }
 
@@ -85,7 +106,13 @@ impl TryFrom<PoliciesJson> for PoliciesRecord {
             Ok(details)
         };
         let policies = json.policies.into_iter().map(policy).collect::<Result<_, String>>()?;
-        Ok(Self { policies, counting_backlog, entry_fields, unknown: json.unknown })
+        let mut staged = None;
+        if let Some(json) = json.staged {
+            let StagedJson { queues, policies, parameters, unknown } = *json;
+            let policies = PoliciesRecord::try_from(policies)?;
+            staged = Some(Box::new(StagedPolicies { queues, policies, parameters, unknown }));
+        }
+        Ok(Self { policies, counting_backlog, entry_fields, staged, unknown: json.unknown })
     }
 }
 

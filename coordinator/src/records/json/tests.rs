@@ -251,6 +251,7 @@ fn every_record_round_trips() {
     let policies = PoliciesRecord {
         policies,
         counting_backlog: Default::default(),
+        staged: None,
         entry_fields: UnknownEntryFields::default(),
         unknown: unknown.clone(),
     };

@@ -13,7 +13,7 @@ async fn policy_limits_existing_queues_and_survives_a_failover() {
     scenario.queue("orders").await;
     scenario.publish("readings-eu", 100).await;
     scenario.publish("orders", 100).await;
-    let set = ["policy", "set", "short", "readings-.*", "--max-length", "10"];
+    let set = ["policy", "set", "short", "readings-.*", "--max-length", "10", "--yes"];
     scenario.run_cli(&set).await.expect_success();
     let is_short = |seen: &QueueView| seen.counts.ready == 10;
     scenario.cluster.until("readings-eu", "at its length limit", is_short).await.unwrap();

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use bellwether_client::Client;
 use bellwether_client::admin::Put;
+use bellwether_definitions::policy_effect::Loss;
 
 use super::{
     Connector, Manifest, SavedHost, definitions_path, link_backlogs, messages_path, sessions_path,
@@ -30,6 +31,8 @@ pub struct Restore<'a> {
     /// The settings and the users, which follow all virtual hosts.
     last: Definitions,
     pub warnings: Vec<String>,
+    /// What the backup's policies and operator policies destroy in existing queues.
+    pub loss: Loss,
 }
 
 impl<'a> Restore<'a> {
@@ -62,12 +65,14 @@ impl<'a> Restore<'a> {
                 definitions.parameters.retain(definitions::ParameterJson::is_limit);
             }
         }
+        let mut loss = Loss::default();
         let of_hosts = hosts.iter().map(|host| (&host.definitions, host.messages.as_ref()));
         for (wanted, messages) in of_hosts.chain([(&last, None)]) {
             let client = connector.connect(&wanted.virtual_host).await?;
             let mut planned = Planned::new(options, &client, wanted).await?;
             let has_all_permissions = own_permissions::lacking(&client).await?.is_none();
             planned.check(has_all_permissions).await?;
+            loss.add(client.virtual_host(), planned.plan.loss.clone());
             if let Some(messages) = messages {
                 data::check_existing_queues(&client, messages).await?;
             }
@@ -75,11 +80,11 @@ impl<'a> Restore<'a> {
                 planned.report_remarks();
             }
         }
-        Ok(Restore { options, connector, hosts, last, warnings })
+        Ok(Restore { options, connector, hosts, last, warnings, loss })
     }
 
     pub async fn run(&mut self, interrupts: &mut dyn Interrupts) -> Result<(), Failure> {
-        let Restore { options, connector, hosts, last, warnings } = self;
+        let Restore { options, connector, hosts, last, warnings, .. } = self;
         let console = options.console;
         // These files stay until the end, so that a repeated command skips the finished queues.
         let mut progress_files = Vec::new();

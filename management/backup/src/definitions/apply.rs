@@ -25,7 +25,9 @@ pub async fn apply(
     console: &dyn Console,
 ) -> Result<(), Failure> {
     let mut retry = Retry::Never;
-    for (step, purpose) in Steps::of(plan, wanted, client).await?.all {
+    let mut steps = Steps::of(plan, wanted, client)?;
+    steps.batch_policies(client).await?;
+    for (step, purpose) in steps.all {
         if let Some(warning) = step.apply(client, retry).await.map_err(failure)? {
             console.notice(&warning);
         }

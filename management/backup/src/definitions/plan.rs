@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{ExchangeKind, ExchangeOptions};
 use bellwether_cluster::config::reload::MIN_RACKS;
+use bellwether_definitions::policy_effect::Loss;
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 
 use super::amqp::AmqpJson;
@@ -34,6 +35,8 @@ pub struct Plan {
     pub differences: Vec<String>,
     /// Notices to print for the operator.
     pub remarks: Vec<String>,
+    /// What the new policies and operator policies destroy. Set by the preflight checks.
+    pub loss: Loss,
 }
 
 /// The alternate that must exist before the exchange `name` is declared. AMQP needs none.

@@ -15,7 +15,8 @@ use super::steps::{Steps, exchange_name};
 use crate::users::UserAction;
 use crate::{Failure, RestoreOptions};
 
-/// Fails if the cluster (`found`) would refuse any step of `plan`. Sorts the plan's settings.
+/// Fails if the cluster (`found`) would refuse any step of `plan`. Sorts the plan's settings, and
+/// estimates its loss.
 pub async fn check(
     options: RestoreOptions<'_>,
     client: &Client,
@@ -27,10 +28,9 @@ pub async fn check(
     let mut checks = Checks::default();
     checks.problems =
         sort_by_dependency(&mut plan.settings, &found.settings, options.setting_rules);
-    let steps = Steps::of(plan, wanted, client).await?;
-    plan.remarks.extend(steps.warnings.iter().cloned());
+    let mut planned = Steps::of(plan, wanted, client)?;
     let users = Vec::from_iter(plan.users.iter().map(UserAction::step_to_check));
-    let mut steps = Vec::from_iter(steps.restoring().chain(&users));
+    let mut steps = Vec::from_iter(planned.restoring().chain(&users));
     checks.add_virtual_host(client.virtual_host(), &steps, present(found)?);
     if !may_declare && steps.iter().any(|step| is_declaration(step)) {
         steps.retain(|step| !is_declaration(step));
@@ -51,6 +51,9 @@ pub async fn check(
         return Err(Failure::NotDone(bulleted(intro, &checks.problems)));
     }
     check_quotas(client, &checks, plan).await?;
+    let (loss, warnings) = planned.batch_policies(client).await?;
+    plan.loss = loss;
+    plan.remarks.extend(warnings);
     remark_on_too_few_brokers(client, plan).await
 }
 

@@ -1,9 +1,12 @@
 //! The stages of a definitions restore: compare, check, create the objects, and restore the users.
 
 use bellwether_client::Client;
+use bellwether_definitions::Error;
+use bellwether_definitions::policy_effect::Loss;
 
 use super::document::Definitions;
 use super::plan::{Plan, conflict_message, plan};
+use super::steps::Steps;
 use super::{apply, built_in, pauses, placements, preflight, read_cluster, stopped_links};
 use crate::users::{self, UserAction};
 use crate::{Failure, RestoreOptions};
@@ -95,6 +98,17 @@ impl<'a> Planned<'a> {
     pub async fn check(&mut self, may_declare: bool) -> Result<(), Failure> {
         let Planned { options, client, wanted, found, plan, .. } = self;
         preflight::check(*options, client, plan, wanted, found, may_declare).await
+    }
+
+    /// What [`Planned::create`] would destroy. Cheaper than [`Planned::check`].
+    pub async fn loss(&self) -> Result<Loss, Failure> {
+        let mut steps = Steps::of(&self.plan, &self.wanted, self.client)?;
+        match steps.batch_policies(self.client).await {
+            Ok((loss, _)) => Ok(loss),
+            // The checks of `create` refuse the same, and list it with all other problems.
+            Err(Error::Refused(_)) => Ok(Loss::default()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     pub fn report_remarks(&self) {

@@ -2,9 +2,9 @@
 
 use bellwether_client::admin::Put;
 use bellwether_client::{Client, ExchangeKind, ExchangeName, QueueName};
-use bellwether_definitions::policy_effect::{is_policy_step, safe_order};
+use bellwether_definitions::policy_effect::{Loss, is_policy_step, plan_policies};
 use bellwether_definitions::steps::{Operation, Step};
-use bellwether_definitions::{Kind, Object};
+use bellwether_definitions::{Error, Kind, Object};
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 
 use super::amqp::DeclarationJson;
@@ -19,8 +19,9 @@ use crate::Failure;
 #[derive(Default)]
 pub struct Steps {
     pub all: Vec<(Step, Purpose)>,
-    /// What the order of the policies could not avoid.
-    pub warnings: Vec<String>,
+    /// The indexes of the first queue, and of the first step after the bindings.
+    before_queues: usize,
+    after_bindings: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,7 +34,7 @@ pub enum Purpose {
 
 impl Steps {
     /// Fails with a usage error if the backup has an invalid name or option.
-    pub async fn of(plan: &Plan, wanted: &Definitions, client: &Client) -> Result<Steps, Failure> {
+    pub fn of(plan: &Plan, wanted: &Definitions, client: &Client) -> Result<Steps, Failure> {
         let mut steps = Steps::default();
         let (last, first): (Vec<_>, Vec<_>) = plan.settings.iter().partition(|it| lowers_quota(it));
         steps.add_settings(&first)?;
@@ -50,7 +51,7 @@ impl Steps {
             }
         }
         steps.add_exchanges(plan, wanted)?;
-        let before_queues = steps.all.len();
+        steps.before_queues = steps.all.len();
         for (name, options) in &plan.queues {
             let object = Object::new(Kind::Queue, None, name);
             steps.add(object, queue(name, options, wanted), Purpose::Restores)?;
@@ -61,7 +62,7 @@ impl Steps {
             let object = Object::binding(host, &bound.exchange, destination, &bound.routing_key);
             steps.add(object, bound.binding().map(Operation::Bind), Purpose::Restores)?;
         }
-        let after_bindings = steps.all.len();
+        steps.after_bindings = steps.all.len();
         for (name, saved) in &plan.policies {
             let object = Object::new(Kind::Policy, None, name);
             steps.add(object, policy(name, saved), Purpose::Restores)?;
@@ -71,20 +72,26 @@ impl Steps {
             let object = Object::new(Kind::Other(parameter.component.name()), None, &saved.name);
             steps.add(object, Ok(Operation::Parameter(parameter)), Purpose::Restores)?;
         }
-        let policies = steps.all.extract_if(after_bindings.., |(step, _)| is_policy_step(step));
-        let policies = policies.map(|(step, _)| step).collect();
-        let topology = Vec::from_iter(steps.restoring());
-        let sorted = safe_order(client, policies, &topology).await?;
-        for (at, policies) in
-            [(after_bindings, sorted.after_bindings), (before_queues, sorted.before_topology)]
-        {
-            steps.all.splice(at..at, policies.into_iter().map(|step| (step, Purpose::Restores)));
-        }
-        for note in sorted.warnings {
-            steps.warnings.push(format!("warning: {}: {}", note.object, note.text));
-        }
         steps.add_settings(&last)?;
         Ok(steps)
+    }
+
+    /// Replaces the steps of single policies and operator policies with one transaction. Returns
+    /// what that destroys, and the warnings of what the cluster cannot guarantee.
+    pub async fn batch_policies(&mut self, client: &Client) -> Result<(Loss, Vec<String>), Error> {
+        let singles = self.all.extract_if(.., |(step, _)| is_policy_step(step));
+        let singles = singles.map(|(step, _)| step).collect();
+        let topology = Vec::from_iter(self.restoring());
+        let planned = plan_policies(client, singles, &topology).await?;
+        for (at, steps) in [
+            (self.after_bindings, planned.after_bindings),
+            (self.before_queues, planned.before_topology),
+        ] {
+            self.all.splice(at..at, steps.into_iter().map(|step| (step, Purpose::Restores)));
+        }
+        let warnings = planned.warnings.iter();
+        let warnings = warnings.map(|note| format!("warning: {}: {}", note.object, note.text));
+        Ok((planned.loss, warnings.collect()))
     }
 
     pub fn restoring(&self) -> impl Iterator<Item = &Step> {

@@ -85,7 +85,14 @@ impl Planner {
             // The importing administrator remains, or the cluster needs no login.
             update.force = true;
         }
-        self.replace(object, &differences(&update, current), Put::Account(update))
+        self.report.depend_on(&(&current.tags, &current.limits, current.loopback_only));
+        let differences = differences(&update, current);
+        if differences.contains(&"limits") {
+            let present = current.limits.iter().map(|(name, max)| (name, *max));
+            let is_named = |name: &str| update.limits.iter().any(|(named, _)| named == name);
+            self.note_kept_limits(object.clone(), present, is_named);
+        }
+        self.replace(object, &differences, Put::Account(update))
     }
 
     /// Takes out of `update` whatever would lock out the importing administrator.
@@ -126,6 +133,7 @@ impl Planner {
         let Some(current) = account.and_then(|account| account.grant(&wanted.virtual_host)) else {
             return Some(self.create(object, Operation::Put(put)));
         };
+        self.report.depend_on(current);
         let (new, old) = (grant::shown(&wanted), grant::shown(current));
         let is_other_rule = wanted.rabbitmq.is_some() != current.rabbitmq.is_some();
         let differences = flagged([
@@ -153,6 +161,7 @@ impl Planner {
         self.require_user(&object, account.is_some() || is_in_file)?;
         let mut present = account.into_iter().flat_map(|account| &account.topics);
         let differences = present.find(|one| one.key() == wanted.key()).map(|current| {
+            self.report.depend_on(&current.rabbitmq);
             let (new, old) = (&wanted.rabbitmq, &current.rabbitmq);
             flagged([("write", new.0 != old.0), ("read", new.1 != old.1)])
         });

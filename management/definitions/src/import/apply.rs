@@ -162,7 +162,7 @@ impl Run<'_> {
             }
             // Only native declarations have warnings, and an import makes none.
             step.apply(client, retry).await?;
-            self.done.fetch_add(1, Ordering::Relaxed);
+            self.done.fetch_add(step.changes(), Ordering::Relaxed);
         }
         Ok(())
     }

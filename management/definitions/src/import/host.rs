@@ -76,6 +76,7 @@ impl Planner {
         let put = Put::VirtualHost(name.clone(), wanted.clone());
         let Some(present) = present else { return Some(self.create(object, Operation::Put(put))) };
         let (current, wanted) = (&present.options, wanted.as_ref().unwrap_or(&present.options));
+        self.report.depend_on(current);
         let queue_type = |of: &VirtualHostOptions| {
             of.default_queue_type.clone().filter(|kind| kind != "classic")
         };
@@ -102,6 +103,7 @@ impl Planner {
         let Some(current) = found.policies.get(&wanted.policy.name) else {
             return Some(self.create(object, Operation::Put(put)));
         };
+        self.report.depend_on(current);
         // An export's definition lacks the keys that RabbitMQ does not know.
         let effect_differs =
             crate::policy::definition(wanted) != crate::policy::definition(current);

@@ -19,8 +19,8 @@ use bellwether_client::{Client, VirtualHost};
 use crate::Document;
 use crate::cluster::{Cluster, Error, Snapshot};
 use crate::document::Host;
-use crate::policy_effect::{is_policy_step, safe_order};
-use crate::report::{Action, Change, Object, Report, bulleted};
+use crate::policy_effect::{is_policy_step, plan_policies};
+use crate::report::{Action, Change, Kind, Object, Report, bulleted};
 use crate::sessions::Session;
 use crate::steps::{Checks, Operation, Step};
 
@@ -60,13 +60,13 @@ type Stage = Vec<Vec<Step>>;
 
 struct HostPlan {
     name: VirtualHost,
-    /// The virtual host itself, most policies, and limits that make room for its queues.
+    /// The virtual host itself, the staging of its policies, and limits that make room for its queues.
     puts: Vec<Step>,
     declarations: Stage,
     bindings: Stage,
     /// MQTT sessions, by client id.
     sessions: BTreeMap<String, Session>,
-    /// Those that must find the routes of their dead letters.
+    /// The policies and operator policies, which follow the routes of their dead letters.
     policies: Vec<Step>,
     /// They follow the topology of all virtual hosts, because a shovel declares missing queues.
     parameters: Vec<Step>,
@@ -158,13 +158,49 @@ impl Planner {
         // A dry run needs the same permissions as the declaration.
         let checkable = if plan.needs_access { &steps[..without_topology] } else { &steps };
         self.checks.ask_broker(&client, checkable).await?;
-        plan.policies.extend(plan.parameters.extract_if(.., |step| is_policy_step(step)));
-        let declarations = Vec::from_iter(plan.declarations.iter().flatten());
-        let sorted = safe_order(&client, plan.policies, &declarations).await?;
-        plan.puts.extend(sorted.before_topology);
-        plan.policies = sorted.after_bindings;
-        self.report.notes.extend(sorted.warnings);
+        // A refused import needs no estimate, and lists all its problems.
+        if self.checks.problems.is_empty() {
+            self.plan_policy_batch(&client, &mut plan).await?;
+        }
         Ok(plan)
+    }
+
+    /// Replaces the steps of single policies and operator policies with one transaction.
+    async fn plan_policy_batch(
+        &mut self,
+        client: &Client,
+        plan: &mut HostPlan,
+    ) -> Result<(), Error> {
+        let mut singles = std::mem::take(&mut plan.policies);
+        singles.extend(plan.parameters.extract_if(.., |step| is_policy_step(step)));
+        let sets_none = singles.is_empty();
+        let topology = Vec::from_iter(plan.declarations.iter().chain(&plan.bindings).flatten());
+        let planned = plan_policies(client, singles, &topology).await?;
+        if sets_none && !planned.after_bindings.is_empty() {
+            let object = Object::new(Kind::VirtualHost, None, &plan.name);
+            let detail = Some("ends the staged policies of an unfinished import".to_owned());
+            self.report.changes.push(Change { action: Action::Update, object, detail });
+        }
+        plan.puts.extend(planned.before_topology);
+        plan.policies = planned.after_bindings;
+        self.report.notes.extend(planned.warnings);
+        self.report.loss.add(&plan.name, planned.loss);
+        Ok(())
+    }
+
+    /// Says that the `present` limits which the file does not name stay in force.
+    fn note_kept_limits<'a>(
+        &mut self,
+        object: Object,
+        present: impl Iterator<Item = (&'a String, u64)>,
+        is_named: impl Fn(&str) -> bool,
+    ) {
+        let kept = present.filter(|(name, _)| !is_named(name));
+        let kept = Vec::from_iter(kept.map(|(name, max)| format!("{name} {max}")));
+        if !kept.is_empty() {
+            let text = format!("it keeps {}, which the file does not name", kept.join(" and "));
+            self.report.notes.push(object.remark(text));
+        }
     }
 
     fn create(&mut self, object: Object, operation: Operation) -> Step {

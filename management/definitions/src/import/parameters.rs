@@ -42,6 +42,14 @@ impl Planner {
                 Ok(outcome) => {
                     let is_same = outcome == PutOutcome::Unchanged
                         || current.is_some_and(|it| parameter::value(it) == value);
+                    self.report.depend_on(&current.map(|it| &it.value));
+                    if component == Component::VirtualHostLimits && !is_same {
+                        let present = limits::of_virtual_host(client).await?;
+                        let present =
+                            present.iter().filter_map(|(name, max)| Some((name, max.as_u64()?)));
+                        let is_named = |name: &str| value.get(name).is_some();
+                        self.note_kept_limits(object.clone(), present, is_named);
+                    }
                     let differences = flagged([("value", !is_same)]);
                     steps.extend(self.replace(object, &differences, Operation::Parameter(put)));
                 }

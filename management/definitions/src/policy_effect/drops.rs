@@ -1,137 +1,145 @@
-//! The options with which a queue drops messages, under a given set of policies.
+//! The options with which a queue drops stored messages, from its declaration and the policies.
 
-use bellwether_amqp::options::{
-    DEDUPLICATION_KEYS, PolicySettings, QueueType, Settings, cap, key, resolve,
-};
+use bellwether_amqp::options::{PolicySettings, QueueType, Settings, cap, key, resolve};
 use bellwether_client::Overflow;
-use bellwether_client::stats::{QueueActivity, QueueStats};
+use bellwether_client::stats::QueueActivity;
 use bellwether_protocol::stream::interval_ms;
-use serde_json::Value;
 
-use super::rule::type_of;
-use super::{Rule, winner};
+use super::{DeclaredQueue, Rule, winner};
 
 const UNLIMITED: u64 = u64::MAX;
 
-/// A length limit that refuses publishes drops nothing, and so counts as none.
+/// A length limit that refuses publishes drops nothing, and so counts as none. Neither does a TTL
+/// count, because stored messages keep the one that they have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DropLimits {
     messages: u64,
     bytes: u64,
     age_ms: u64,
-    ttl_ms: u64,
-    deliveries: u64,
     unused_ms: u64,
-    /// Its options, if the queue deduplicates.
-    deduplication: Option<[Option<Value>; DEDUPLICATION_KEYS.len()]>,
-    pub has_dead_letter_exchange: bool,
-    /// That exchange, and the routing key.
-    dead_letter_route: [Option<String>; 2],
-    /// Whether a dead letter without a route waits for one.
-    is_at_least_once: bool,
+    /// An operator's cap also bounds the messages that a queue keeps for lack of a route.
+    kept_messages: u64,
+    drops_kept_dead_letters: bool,
+    pub(super) dead_letters: Option<DeadLetterRoute>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct DeadLetterRoute {
+    pub exchange: String,
+    /// `None` leaves each message its own.
+    pub routing_key: Option<String>,
+    /// Whether a message that overflowed stays pending if it matches no queue.
+    pub waits_for_route: bool,
 }
 
 impl DropLimits {
+    /// To preview a change of a declaration, pass the changed one with the same `rules`.
     #[must_use]
-    pub fn of(queue: &QueueStats, rules: &[Rule]) -> DropLimits {
-        let kind = type_of(queue);
-        let arguments = queue.amqp.as_ref().and_then(|it| serde_json::from_str(&it.arguments).ok());
-        let declared = match &arguments {
-            Some(arguments) => Settings::of_declaration(&queue.declared, arguments),
-            None => Settings::of_options(&queue.declared),
-        };
+    pub fn of(queue: DeclaredQueue<'_>, rules: &[Rule]) -> DropLimits {
+        let (kind, declared) = (queue.kind(), queue.settings());
         let none = PolicySettings::default();
-        let [policy, operator_policy] = [false, true].map(|of_operator| {
-            winner(rules, of_operator, |rule| rule.matches(queue)).map_or(&none, |it| &it.settings)
-        });
-        let mut settings = resolve(kind, &declared, policy);
-        cap(kind, &declared, operator_policy, &mut settings);
+        let [policy, operator_policy] =
+            [false, true].map(|of_operator| winner(rules, of_operator, |rule| rule.matches(queue)));
+        let caps = operator_policy.map_or(&none, |it| &it.settings);
+        let mut settings = resolve(kind, &declared, policy.map_or(&none, |it| &it.settings));
+        cap(kind, &declared, caps, &mut settings);
 
+        // A classic queue takes this one key from a policy that it skips.
+        let is_skipped_at_most_once = |rule: &Rule| {
+            is_at_most_once(&rule.settings.settings)
+                && rule.unsupported_key(queue).is_some()
+                && policy.is_none_or(|applied| rule.rank() < applied.rank())
+        };
         let limit = |key| settings.count(key).unwrap_or(UNLIMITED);
         let drops = kind == QueueType::Stream || settings.limits().overflow == Overflow::DropHead;
-        let deduplicates = settings.flag(key::DEDUPLICATION) || settings.has(key::DEDUPLICATE_BY);
+        let route = |exchange: &str| DeadLetterRoute {
+            exchange: exchange.to_owned(),
+            routing_key: settings.text(key::DEAD_LETTER_KEY).map(str::to_owned),
+            waits_for_route: kind == QueueType::Native
+                || settings.text(key::DEAD_LETTER_STRATEGY) == Some("at-least-once"),
+        };
         DropLimits {
             messages: if drops { limit(key::MAX_LENGTH) } else { UNLIMITED },
             bytes: if drops { limit(key::MAX_BYTES) } else { UNLIMITED },
             age_ms: settings.text(key::MAX_AGE).and_then(interval_ms).unwrap_or(UNLIMITED),
-            ttl_ms: limit(key::MESSAGE_TTL),
-            deliveries: limit(key::DELIVERY_LIMIT),
             unused_ms: limit(key::EXPIRES),
-            deduplication: deduplicates.then(|| {
-                let mut options = settings.to_json();
-                DEDUPLICATION_KEYS.map(|key| options.remove(key))
-            }),
-            has_dead_letter_exchange: settings.has(key::DEAD_LETTER_EXCHANGE),
-            dead_letter_route: [key::DEAD_LETTER_EXCHANGE, key::DEAD_LETTER_KEY]
-                .map(|key| settings.text(key).map(str::to_owned)),
-            is_at_least_once: settings.text(key::DEAD_LETTER_STRATEGY) == Some("at-least-once"),
+            kept_messages: caps.settings.count(key::MAX_LENGTH).unwrap_or(UNLIMITED),
+            drops_kept_dead_letters: is_at_most_once(&settings)
+                || (kind == QueueType::Classic && rules.iter().any(is_skipped_at_most_once)),
+            dead_letters: settings.text(key::DEAD_LETTER_EXCHANGE).map(route),
         }
     }
 
-    /// Whether a change from `before` can drop messages that are already stored.
-    #[must_use]
-    pub fn is_below(&self, before: &DropLimits) -> bool {
+    /// These limits while an import's policies are staged for the queue.
+    pub(super) fn suspended(self) -> DropLimits {
+        DropLimits {
+            messages: UNLIMITED,
+            bytes: UNLIMITED,
+            age_ms: UNLIMITED,
+            unused_ms: UNLIMITED,
+            ..self
+        }
+    }
+
+    /// Whether a change from `before` can destroy anything.
+    pub(super) fn is_tighter_than(&self, before: &DropLimits) -> bool {
+        self.is_below(before)
+            || self.expires_before(before)
+            || self.kept_messages < before.kept_messages
+            || (self.drops_kept_dead_letters && !before.drops_kept_dead_letters)
+    }
+
+    /// Whether a change from `before` can drop messages that are ready.
+    pub(super) fn is_below(&self, before: &DropLimits) -> bool {
         self.messages < before.messages || self.bytes < before.bytes || self.age_ms < before.age_ms
     }
 
-    pub(super) fn discards_overflow(&self) -> bool {
-        !self.has_dead_letter_exchange && self.messages.min(self.bytes) < UNLIMITED
-    }
-
-    /// Whether [`DropLimits::excess`] depends on the messages' sizes.
-    #[must_use]
-    pub fn is_over_bytes(&self, activity: &QueueActivity) -> bool {
-        activity.bytes > self.bytes
-    }
-
     /// Whether a change from `before` deletes an unused queue sooner.
-    #[must_use]
-    pub fn expires_before(&self, before: &DropLimits) -> bool {
+    pub(super) fn expires_before(&self, before: &DropLimits) -> bool {
         self.unused_ms < before.unused_ms
     }
 
+    /// Whether [`DropLimits::excess`] depends on the messages' sizes.
+    pub(super) fn is_over_bytes(&self, activity: &QueueActivity) -> bool {
+        activity.bytes > self.bytes
+    }
+
     /// The stored messages beyond these limits, if they have equal sizes and arrived steadily.
-    #[must_use]
-    pub fn excess(&self, activity: &QueueActivity, now_ms: u64) -> u64 {
-        let share = |count: u64, allowed: u64, of: u64| match allowed >= of {
-            true => count,
-            false => (u128::from(count) * u128::from(allowed) / u128::from(of)) as u64,
-        };
-        let ready = activity.ready.saturating_sub(activity.delayed);
-        let by_bytes = share(activity.ready + activity.unacked, self.bytes, activity.bytes);
+    pub(super) fn excess(&self, activity: &QueueActivity, now_ms: u64) -> u64 {
+        let ready = activity.due();
+        let by_bytes = share(activity.messages(), self.bytes, activity.bytes);
         let span_ms = activity.oldest_at_ms.map_or(0, |oldest| now_ms.saturating_sub(oldest));
         let by_age = share(ready, self.age_ms, span_ms);
         ready.saturating_sub(self.messages.min(by_bytes).min(by_age))
     }
 
-    /// Whether these limits drop only what `old` or `new` would drop too.
-    pub(super) fn is_between(&self, old: &DropLimits, new: &DropLimits) -> bool {
-        let has_known_route = self.has_dead_letter_exchange
-            && [old, new].iter().any(|side| side.dead_letter_route == self.dead_letter_route);
-        let keeps_dead_letters = |side: &DropLimits| {
-            let is_as_safe = has_known_route && (self.is_at_least_once || !side.is_at_least_once);
-            is_as_safe || !side.has_dead_letter_exchange
-        };
-        let is_covered = |(at, limit): (usize, u64)| {
-            let covers = |side: &DropLimits| limit >= side.all()[at] && keeps_dead_letters(side);
-            covers(old) || covers(new)
-        };
-        self.all().into_iter().enumerate().all(is_covered)
-            && [&None, &old.deduplication, &new.deduplication].contains(&&self.deduplication)
+    /// The kept messages that a change from `before` drops.
+    pub(super) fn kept_excess(&self, before: &DropLimits, activity: &QueueActivity) -> u64 {
+        let kept = activity.kept.unwrap_or_default();
+        let mut left = kept.messages();
+        if self.drops_kept_dead_letters && !before.drops_kept_dead_letters {
+            left -= kept.rejected + kept.delivery_limit;
+        }
+        if self.kept_messages < before.kept_messages {
+            left = left.min(self.kept_messages);
+        }
+        kept.messages() - left
     }
 
-    /// Whether a change from `before` makes more dead letters, or sends them on another route.
-    pub(super) fn adds_dead_letters(&self, before: &DropLimits) -> bool {
-        let is_rerouted = self.dead_letter_route != before.dead_letter_route
-            || self.is_at_least_once != before.is_at_least_once;
-        self.has_dead_letter_exchange && (is_rerouted || self.is_stricter_than(before))
+    /// Whether the queue drops nothing while it holds this much.
+    pub(super) fn has_room_for(&self, messages: u64, bytes: u64) -> bool {
+        messages <= self.messages && bytes <= self.bytes
     }
+}
 
-    pub(super) fn is_stricter_than(&self, other: &DropLimits) -> bool {
-        self.all().into_iter().zip(other.all()).any(|(own, others)| own < others)
+/// `part / whole` of `count`, and at most all of it.
+pub(super) fn share(count: u64, part: u64, whole: u64) -> u64 {
+    match part >= whole {
+        true => count,
+        false => (u128::from(count) * u128::from(part) / u128::from(whole)) as u64,
     }
+}
 
-    fn all(&self) -> [u64; 6] {
-        [self.messages, self.bytes, self.age_ms, self.ttl_ms, self.deliveries, self.unused_ms]
-    }
+fn is_at_most_once(settings: &Settings) -> bool {
+    settings.text(key::DEAD_LETTER_STRATEGY) == Some("at-most-once")
 }

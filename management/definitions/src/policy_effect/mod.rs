@@ -1,15 +1,21 @@
 //! What policies would do to a virtual host's queues, computed before any is set or deleted.
+//! [`Loss`] is the one estimate of what a change destroys, for every command, route and screen.
 
+mod batch;
+mod declared;
 mod drops;
-mod order;
+mod loss;
+mod routes;
 mod rule;
 
-use bellwether_client::admin::ManageError;
+use bellwether_client::admin::{ManageError, PolicyBatch};
 use bellwether_client::stats::{QueueQuery, QueueStats};
 use bellwether_client::{Client, QueryError};
 
+pub use self::batch::{PolicySteps, is_policy_step, plan_policies};
+pub use self::declared::DeclaredQueue;
 pub use self::drops::DropLimits;
-pub use self::order::{PolicySteps, is_policy_step, safe_order};
+pub use self::loss::{Additions, Loss, QueueChange};
 pub use self::rule::Rule;
 use crate::{Invalid, parameter};
 
@@ -48,6 +54,25 @@ impl Situation {
         let mut queues = client.queue_stats(&query).await?.items;
         queues.retain(|queue| !queue.summary.name.as_str().starts_with(INTERNAL_PREFIX));
         Ok(Situation { rules, queues })
+    }
+
+    /// Each queue's limits now and under `rules`. A queue of an unfinished import drops nothing
+    /// until a change `ends_staging`.
+    #[must_use]
+    pub fn changes(&self, rules: &[Rule], ends_staging: bool) -> Vec<QueueChange<'_>> {
+        let mut changes = Vec::new();
+        for queue in &self.queues {
+            let mut before = DropLimits::of(queue.into(), &self.rules);
+            let mut after = DropLimits::of(queue.into(), rules);
+            if queue.ignored.iter().any(|it| it.name == PolicyBatch::IGNORED_WHILE_STAGED) {
+                before = before.suspended();
+                if !ends_staging {
+                    after = before.clone();
+                }
+            }
+            changes.push(QueueChange { queue, before, after });
+        }
+        changes
     }
 }
 

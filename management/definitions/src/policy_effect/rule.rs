@@ -3,13 +3,12 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use bellwether_amqp::options::{PolicySettings, QueueType, integer, key, read_operator_definition};
-use bellwether_client::ExchangeName;
+use bellwether_amqp::options::{PolicySettings, integer, key, read_operator_definition};
 use bellwether_client::admin::{ApplyTo, PolicyDetails};
-use bellwether_client::stats::QueueStats;
 use bellwether_coordinator::users::Pattern;
 use serde_json::Value;
 
+use super::DeclaredQueue;
 use crate::{Invalid, pattern, policy};
 
 /// A policy or an operator policy, as far as it decides where it applies.
@@ -22,9 +21,6 @@ pub struct Rule {
     for_exchanges: bool,
     pub(super) settings: PolicySettings,
     keys: Vec<String>,
-    pub(super) alternate: Option<ExchangeName>,
-    /// The keys and values that choose the upstreams of a federation.
-    pub(super) upstreams: Vec<(String, Value)>,
     pub is_operators: bool,
 }
 
@@ -32,9 +28,7 @@ impl Rule {
     pub fn of_policy(details: &PolicyDetails) -> Result<Rule, Invalid> {
         let PolicyDetails { policy: native, apply_to, .. } = details;
         let implied = native.options.concerns_queues().then_some(ApplyTo::Queues);
-        let definition = policy::definition(details);
-        let keys = definition.keys().cloned().collect();
-        let upstreams = definition.into_iter().filter(|(name, _)| name.starts_with(key::UPSTREAM));
+        let keys = policy::definition(details).keys().cloned().collect();
         Ok(Rule {
             name: native.name.to_string(),
             pattern: compile(&native.pattern)?,
@@ -46,8 +40,6 @@ impl Rule {
             },
             settings: PolicySettings::of(details),
             keys,
-            alternate: native.options.alternate.clone(),
-            upstreams: upstreams.collect(),
             is_operators: false,
         })
     }
@@ -64,8 +56,6 @@ impl Rule {
             for_exchanges: false,
             settings: PolicySettings::of_definition(&definition),
             keys: definition.keys().cloned().collect(),
-            alternate: None,
-            upstreams: Vec::new(),
             is_operators: true,
         })
     }
@@ -87,19 +77,25 @@ impl Rule {
         self.keys.iter().any(|key| key == "alternate-exchange")
     }
 
-    pub fn matches(&self, queue: &QueueStats) -> bool {
-        self.selects(queue) && self.settings.foreign_key(type_of(queue)).is_none()
+    /// Whether it has a key that can drop stored messages or delete a queue.
+    pub fn sets_a_limit(&self) -> bool {
+        let limits = [key::MAX_LENGTH, key::MAX_BYTES, key::MAX_AGE, key::EXPIRES, key::OVERFLOW];
+        limits.into_iter().any(|key| self.settings.settings.has(key))
+    }
+
+    pub fn matches(&self, queue: DeclaredQueue<'_>) -> bool {
+        self.selects(queue) && self.settings.foreign_key(queue.kind()).is_none()
     }
 
     /// A key that makes it skip a queue which it would otherwise match.
-    pub fn unsupported_key(&self, queue: &QueueStats) -> Option<&'static str> {
-        self.settings.foreign_key(type_of(queue)).filter(|_| self.selects(queue))
+    pub fn unsupported_key(&self, queue: DeclaredQueue<'_>) -> Option<&'static str> {
+        self.settings.foreign_key(queue.kind()).filter(|_| self.selects(queue))
     }
 
-    fn selects(&self, queue: &QueueStats) -> bool {
-        let kind = type_of(queue);
-        self.for_queues.is_some_and(|apply_to| kind.is_among(type_name(queue), apply_to))
-            && self.pattern.permits(queue.summary.name.as_str())
+    fn selects(&self, queue: DeclaredQueue<'_>) -> bool {
+        let kind = queue.kind();
+        self.for_queues.is_some_and(|apply_to| kind.is_among(queue.type_name, apply_to))
+            && self.pattern.permits(queue.name.as_str())
             && self.settings.concerns(kind)
     }
 
@@ -113,14 +109,6 @@ impl Rule {
         let lacking = other.keys.iter().filter(|key| !self.keys.contains(key));
         Some(lacking.cloned().collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty())
     }
-}
-
-pub(super) fn type_of(queue: &QueueStats) -> QueueType {
-    QueueType::of_queue(type_name(queue) == "stream", queue.amqp.is_some(), type_name(queue))
-}
-
-fn type_name(queue: &QueueStats) -> &str {
-    queue.queue_type.as_deref().unwrap_or("classic")
 }
 
 fn compile(native_pattern: &str) -> Result<Arc<Pattern>, Invalid> {

@@ -20,6 +20,19 @@ pub struct Step {
     pub operation: Operation,
 }
 
+impl Step {
+    /// How many changes of an import's report the step makes.
+    pub(crate) fn changes(&self) -> usize {
+        match &self.operation {
+            Operation::Put(Put::Policies(batch)) if batch.staged_for.is_some() => 0,
+            Operation::Put(Put::Policies(batch)) => {
+                (batch.policies.len() + batch.operator_policies.len()).max(1)
+            }
+            _ => 1,
+        }
+    }
+}
+
 pub enum Operation {
     Put(Put),
     /// A policy with native options only.

@@ -16,7 +16,10 @@ pub(super) fn routes() -> Vec<Route> {
     });
     let summary = "Say what setting this policy would displace and drop, and change nothing";
     let of_deletion = "Say what deleting this policy would uncover and drop, and change nothing";
-    let answer = json!({ "applies_to": 1, "dropped_messages": 0, "warnings": ["text"] });
+    let answer = json!({
+        "applies_to": 1, "destructive": false, "dropped_messages": 0, "destroyed_messages": 0,
+        "deleted_queues": 0, "warnings": ["text"],
+    });
     vec![
         Route::post("/api/bellwether/policy-preview/{vhost}/{name}", show, summary)
             .body(body, &["pattern", "definition"])
@@ -54,9 +57,5 @@ fn answer(preview: Result<Preview, PreviewError>) -> Answer {
         PreviewError::Query(error) => error.into(),
         PreviewError::Manage(error) => error.into(),
     })?;
-    Ok(Json(json!({
-        "applies_to": preview.applies_to,
-        "dropped_messages": preview.dropped_messages,
-        "warnings": preview.warnings,
-    })))
+    Ok(Json(preview.to_json()))
 }

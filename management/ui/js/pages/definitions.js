@@ -5,10 +5,10 @@ import { errorNotice, openDialog, toast } from "../components/dialog.js";
 import { field, read, selectField } from "../components/fields.js";
 import { table } from "../components/table.js";
 import { badge, muted, name, prose } from "../components/text.js";
-import { api, getText, send } from "../core/api.js";
+import { ApiError, api, getText, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { saveFile } from "../core/download.js";
-import { count, counted } from "../core/format.js";
+import { count, counted, sentence } from "../core/format.js";
 import { page } from "../core/page.js";
 import { scope } from "../core/router.js";
 import { visibleVhosts } from "../core/session.js";
@@ -18,12 +18,14 @@ import { emit } from "../core/signals.js";
  * @typedef {{ kind: string, vhost: string | null, name: string }} Subject
  * @typedef {Subject & { action: string, detail: string | null }} Change
  * @typedef {Subject & { skipped: boolean, text: string }} Note
- * @typedef {{ dry_run: boolean, changes: Change[], unchanged: number, notes: Note[] }} Report
- * @typedef {{ path: string, file: Blob, report: Report }} Plan
+ * @typedef {{ destructive: boolean, warnings: string[] }} Loss
+ * @typedef {{ dry_run: boolean, changes: Change[], unchanged: number, notes: Note[], loss: Loss, basis: string }} Report
+ * @typedef {{ path: string, file: Blob, report: Report, renewed?: boolean }} Plan
  */
 
 const FILE_BYTES_MAX = 32 * 1024 * 1024;
 const ROWS_MAX = 200;
+const STALE = 409;
 
 export function definitionsPage() {
   const [exporter, importer] = [new Exporter(), new Importer()];
@@ -139,11 +141,15 @@ class Importer {
     const state = this.#state;
     if (state === null || state === "working") return null;
     if (state instanceof Error) return errorNotice(state);
-    const { dry_run, changes, unchanged, notes } = state.report;
+    const { dry_run, changes, unchanged, notes, loss } = state.report;
     const apply =
       dry_run && changes.length > 0 && button("Import", () => this.#confirm(state), "primary");
     const summary = `${counted(changes.length, "change")} ${dry_run ? "planned" : "made"}, ${count(unchanged)} already in place.`;
     return [
+      state.renewed &&
+        errorNotice(
+          "Nothing was imported, because the cluster has changed since the preview. Review this new preview.",
+        ),
       notice(
         dry_run ? "accent" : "good",
         h(
@@ -158,6 +164,7 @@ class Importer {
           apply,
         ),
       ),
+      lossNotices(loss),
       notes.length > 0 &&
         card(
           "Skipped or adapted",
@@ -202,16 +209,38 @@ class Importer {
         replaced?.length
           ? notice("warning", h("p", null, h("strong", null, "Overwrites "), byKind(replaced)))
           : null,
-        h("p.muted", null, "No queue, exchange or user is deleted."),
+        lossNotices(report.loss),
+        !report.loss.destructive &&
+          h("p.muted", null, "No message, queue, exchange or user is deleted."),
       ],
-      action: "Import",
-      danger: Boolean(replaced?.length),
-      submit: async () => {
-        this.#show({ path, file, report: await send("POST", `${path}?report=true`, file) });
-        return "Imported the definitions.";
-      },
+      action: report.loss.destructive ? "Import anyway" : "Import",
+      danger: Boolean(replaced?.length) || report.loss.destructive,
+      submit: () => this.#import({ path, file, report }),
     });
   }
+
+  /**
+   * Imports what was previewed, or else shows a new preview.
+   * @param {Plan} plan
+   */
+  async #import({ path, file, report }) {
+    try {
+      const done = await send("POST", `${path}?report=true&basis=${report.basis}`, file);
+      this.#show({ path, file, report: done });
+      return "Imported the definitions.";
+    } catch (error) {
+      if (!(error instanceof ApiError) || error.status !== STALE) throw error;
+      const renewed = await send("POST", `${path}?dry_run=true`, file);
+      this.#show({ path, file, report: renewed, renewed: true });
+      return null;
+    }
+  }
+}
+
+/** @param {Loss} loss */
+function lossNotices({ destructive, warnings }) {
+  const tone = destructive ? "critical" : "warning";
+  return warnings.map((text) => notice(tone, h("p", null, prose(sentence(text)))));
 }
 
 /** @param {FormData} form */

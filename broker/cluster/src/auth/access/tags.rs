@@ -30,10 +30,17 @@ impl Rights {
             AccountRequest::GetAccount { .. } | AccountRequest::ListAccounts { .. } => {
                 administrator("view or change users")
             }
-            AccountRequest::Put { put, .. } => match **put {
+            AccountRequest::Put { put, .. } => match &**put {
                 Put::Account(_) | Put::Grant(..) => administrator("view or change users"),
                 Put::VirtualHost(..) => administrator("add virtual hosts"),
-                Put::Policy(_) => self.may_change_policies(),
+                Put::Policies(batch) if !batch.operator_policies.is_empty() => {
+                    self.may_change_parameter(Component::OperatorPolicy)
+                }
+                // Staging lifts an operator's caps.
+                Put::Policies(batch) if batch.staged_for.is_some() => {
+                    self.require_administrator("stage policies")
+                }
+                Put::Policy(_) | Put::Policies(_) => self.may_change_policies(),
             },
             AccountRequest::DeleteVirtualHost(_) => administrator("delete virtual hosts"),
             AccountRequest::ListPolicyDetails | AccountRequest::ListLimits => {

@@ -45,6 +45,10 @@ fn only_converted_permissions_relax_passive_declares_and_redeclares() {
 fn each_account_request_needs_its_tag() {
     let name = |name: &str| UserName::new(name).unwrap();
     let put = |put| AccountRequest::Put { put: Box::new(put), dry_run: true };
+    let mut staged = bellwether_protocol::client::PolicyBatch::default();
+    let mut capping = staged.clone();
+    staged.staged_for = Some(Vec::new());
+    capping.operator_policies.push(("cap".parse().unwrap(), "{}".to_owned()));
     let get = |user, secrets| AccountRequest::GetAccount { user, secrets };
     let (pattern, options) = (".*".to_owned(), PolicyOptions::default());
     let policy = Policy { name: PolicyName::new("p").unwrap(), pattern, priority: 0, options };
@@ -59,6 +63,9 @@ fn each_account_request_needs_its_tag() {
         (AccountRequest::ListPolicyDetails, &everyone[1..]),
         (AccountRequest::ListLimits, &everyone[1..]),
         (put(Put::Policy(policy.into())), &[tag::POLICYMAKER, tag::ADMINISTRATOR]),
+        (put(Put::Policies(Default::default())), &[tag::POLICYMAKER, tag::ADMINISTRATOR]),
+        (put(Put::Policies(capping)), administrator),
+        (put(Put::Policies(staged)), administrator),
         (get(None, true), administrator),
         (get(Some(name("other")), false), administrator),
         (AccountRequest::ListAccounts { after: None, secrets: false }, administrator),
