@@ -111,6 +111,7 @@ class WebUiCluster(BrowserTest, QueueTest):
         leader = self.declare_and_watch_from_another_broker("drained")
         self.browser.click("Cluster")
         self.browser.click("Drain", f".brokers .card:nth-child({leader}) button")
+        self.browser.see("h2", f"Drain broker {leader}?")
         self.browser.submit()
         self.browser.see(f".brokers .card:nth-child({leader}) .badge", "Drained")
         self.browser.see(f".brokers .card:nth-child({leader}) a", "Leads 0 queues")

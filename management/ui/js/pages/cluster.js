@@ -24,6 +24,9 @@ import { emit } from "../core/signals.js";
 
 const ELECTIONS_MAX = 500;
 
+/** No dialog covers the button Drain yet, so a double click would open two. */
+let isPreviewing = false;
+
 export function clusterPage() {
   const health = new Health();
   return page(
@@ -172,10 +175,13 @@ function status({ live, responds, drain, leaderships, replicas, degraded }) {
  * @param {Broker[]} all
  */
 async function confirmDrain({ id, leaderships, replicas }, all) {
+  if (isPreviewing) return;
+  isPreviewing = true;
   /** @type {{ warning: string | null }} */
   const { warning } = await get(api("bellwether", "brokers", id, "drain")).catch((error) => ({
     warning: `It is unknown whether stopping broker ${id} would halt queues: ${error.message}`,
   }));
+  isPreviewing = false;
   const hasSuccessor = all.some((other) => other.id !== id && other.live && !other.drain);
   openDialog({
     title: `Drain broker ${id}?`,
