@@ -17,8 +17,6 @@ class LoginService(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.requests: list[tuple[str, dict[str, str]]] = []
         self.denied = {"secret"}
-        # What every routing key must start with.
-        self.key_prefix = ""
         # The kinds of request that get status 503.
         self.failing: set[str] = set()
         # The status for a routing key without a slash, if the service cannot handle one.
@@ -48,8 +46,6 @@ class LoginService(ThreadingHTTPServer):
         names = " ".join(parameters.get(key, "") for key in ("vhost", "name", "routing_key"))
         if "slow" in names:
             self.released.wait()
-        if kind == "topic" and not parameters["routing_key"].startswith(self.key_prefix):
-            return "deny"
         user = parameters["username"]
         is_foreign = "-of-" in names and f"-of-{user}" not in names
         is_denied = user == "stranger" or is_foreign or any(it in names for it in self.denied)

@@ -1,12 +1,14 @@
 """HTTP logins. With RABBITMQ_PREFIX, a real RabbitMQ must pass the tests of `SameAsRabbitMq` too."""
 
+import os
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from unittest.mock import patch
 
 import pika
 import rabbitmq
-from harness import TIMEOUT_SECONDS, eventually
+from harness import TIMEOUT_SECONDS, Http, eventually, run_cli
 from login_service import KINDS, PASSWORD, LoginService
 from mqtt_client import MqttClient
 from server import Server
@@ -30,7 +32,8 @@ class ServiceTest(unittest.TestCase):
     def start_broker(cls):
         paths = "".join(f'{kind}-path = "{cls.service.url(kind)}"\n' for kind in KINDS)
         config = f"[login-service]\nplaintext = true\n{paths}{cls.settings}"
-        server = Server(listeners=["mqtt", "stomp"], admin=("admin", "crocus"), config=config)
+        listeners = ["mqtt", "stomp", "admin"]
+        server = Server(listeners=listeners, admin=("admin", "crocus"), config=config)
         cls.server = cls.enterClassContext(server)
         return map(server.port, ["amqp", "mqtt", "stomp"])
 
@@ -186,12 +189,17 @@ class ServiceForSlashes(ServiceTest):
         channel.basic_publish("amq.topic", "reports/daily", "sums")
         self.assertEqual(channel.basic_get("reports", True)[2], b"sums")
 
-    def test_a_service_that_crashes_without_a_slash_lets_slashes_reach_subscribers(self):
+    def test_a_key_costs_two_questions(self):
         gauge = self.mqtt("gauge")
-        gauge.subscribe("state/#")
-        self.change(slashless_status=500)
-        self.amqp().basic_publish("amq.topic", "state/valve", "closed")
-        self.assertEqual(gauge.receive().payload, b"closed")
+        gauge.subscribe("level/#")
+        self.amqp().basic_publish("amq.topic", "level/tank", "full")
+        self.assertEqual(gauge.receive().payload, b"full")
+        self.change(denied={"level."})
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "403"):
+            self.amqp().basic_publish("amq.topic", "level/well", "dry")
+        keys = [it.get("routing_key", "") for _, it in self.service.requests]
+        asked = [key for key in keys if key.endswith(("tank", "well"))]
+        self.assertEqual(asked, ["level/tank", "level.tank", "level/well", "level.well"])
 
     def test_a_denied_dotted_key_is_not_asked_again_without_a_subscriber(self):
         self.mqtt("bystander").subscribe("unrelated")
@@ -206,11 +214,12 @@ class ServiceForSlashes(ServiceTest):
         keys = [it.get("routing_key") for _, it in self.service.requests]
         self.assertEqual(keys.count("logs.daily"), 1)
 
-    def test_an_overloaded_service_lets_no_slash_reach_a_subscriber(self):
+    def test_an_error_about_the_dotted_key_is_an_outage(self):
         self.mqtt("valve").subscribe("cmd/#")
-        self.change(slashless_status=503)
-        with self.assertRaisesRegex(pika.exceptions.ConnectionClosedByBroker, "541"):
-            self.amqp().basic_publish("amq.topic", "cmd/valve", "open")
+        for status in (500, 503):
+            self.change(slashless_status=status)
+            with self.assertRaisesRegex(pika.exceptions.ConnectionClosedByBroker, "541"):
+                self.amqp().basic_publish("amq.topic", f"cmd/{status}", "open")
 
 
 class Revocations(ServiceTest):
@@ -272,11 +281,10 @@ class Revocations(ServiceTest):
             list(pool.map(lambda it: self.mqtt(f"valid-{it}", (f"valid-{it}", PASSWORD)), range(16)))
         self.assertIn("Token expired", self.server.log.read_text())
 
-    def test_rules_that_are_written_with_slashes_reach_subscribers(self):
+    def test_an_allowed_dotted_key_outlasts_an_outage(self):
         gauge = self.mqtt("gauge")
         gauge.subscribe("#")
         self.addCleanup(gauge.unsubscribe, "#")
-        self.change(key_prefix="state/")
         self.amqp().basic_publish("amq.topic", "state/valve", "closed")
         self.assertEqual(gauge.receive().payload, b"closed")
         self.change(failing={"topic"})
@@ -289,18 +297,30 @@ class Revocations(ServiceTest):
         def has_outlasted_a_failed_renewal():
             self.amqp().basic_publish("amq.topic", "state/valve", "open")
             self.assertEqual(gauge.receive().payload, b"open")
-            return renewals() > before + 2
+            return renewals() > before + 1
 
         eventually("the allow is in its grace", has_outlasted_a_failed_renewal)
 
     def test_a_slash_evades_no_topic_permission(self):
+        valve = self.mqtt("valve")
+        valve.subscribe("+/valve")
         self.change(denied={"cmd."})
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "403.*only under"):
+            self.amqp().basic_publish("amq.topic", "cmd/valve", "open")
+        with self.assertRaises(StompError):
+            self.stomp().publish("/topic/cmd/valve", b"open")
         channel = self.amqp()
         channel.queue_declare("files", durable=True)
         channel.queue_bind("files", "amq.topic", "cmd/valve")
-        channel.basic_publish("amq.topic", "cmd/valve", "for the queue")
-        self.assertEqual(channel.basic_get("files", True)[2], b"for the queue")
-        self.mqtt("valve").subscribe("+/valve")
-        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "403"):
-            channel.basic_publish("amq.topic", "cmd/valve", "open")
-        self.assertRaises(StompError, self.stomp().publish, "/topic/cmd/valve", b"open")
+        channel.basic_publish("amq.topic", "cmd/valve", "over AMQP")
+        self.stomp().publish("/topic/cmd/valve", b"over STOMP")
+        login = ["--user=ann", "--send-password", f"--connect={self.server.addresses['clients']}"]
+        with patch.dict(os.environ, BELLWETHER_PASSWORD=PASSWORD):
+            run_cli("publish", "--exchange=amq.topic", "--key=cmd/valve", "native", *login)
+        bodies = [channel.basic_get("files", True)[2] for _ in range(3)]
+        self.assertEqual(bodies, [b"over AMQP", b"over STOMP", b"native"])
+        channel.basic_publish("amq.topic", "state/valve", "permitted")
+        self.assertEqual(valve.receive().payload, b"permitted")
+        self.assertRegex(self.server.log.read_text(), r"copy to the subscribers.*\^cmd\\+\.valve\$")
+        metrics = Http(f"http://{self.server.addresses['admin']}").get("/metrics").body
+        self.assertIn(b"\nbellwether_topic_withheld_messages_total 3\n", metrics)

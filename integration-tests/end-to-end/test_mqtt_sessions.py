@@ -343,16 +343,17 @@ class Fleets(SessionTest):
         heir = self.as_user("heir", ".*", names=r"amq\.topic|mqtt-subscription-billing.*")
         self.assertEqual(heir.receive().topic, "meters")
 
-    def test_user_without_queue_rights_takes_only_the_session_of_a_user_without_them(self):
+    def test_user_without_queue_rights_takes_only_its_own_session(self):
         with closing(self.as_user("first", ".*", names=r"amq\.topic")) as first:
             first.subscribe("meters")
-        self.as_user("rotated", ".*", names=r"amq\.topic").close()
-        self.as_user("owner", ".*", names=r"amq\.topic|mqtt-subscription-billing.*").close()
         self.retain("meters")
         for user, persistent in [("reader", True), ("deleter", False)]:
             with self.assertRaisesRegex(ConnectionError, "0x87"):
                 self.as_user(user, ".*", persistent, names=r"amq\.topic")
         self.assertEqual(self.sessions()["billing"]["pending"], 1)
+        login = (f"{self.vhost}:first", "a long password")
+        with closing(MqttClient(self.cluster.broker(1).mqtt_url, "billing", True, login)) as first:
+            self.assertEqual(first.receive().topic, "meters")
 
     def test_user_without_topic_access_disconnects_nobody(self):
         owner = self.connect("billing")

@@ -66,28 +66,24 @@ impl Admission {
         } else if refusal.rule == Rule::Permission {
             self.metrics().access_refused.increment();
         }
+        self.log_refusal(event, &refusal.error);
+        refusal
+    }
+
+    pub(crate) fn log_refusal(&self, event: &AuditEvent, error: &ErrorBody) {
         let connection = &*self.connection;
         let now = Instant::now();
-        let failure = Some(&refusal.error);
-        let Some(times) = connection.audit_limiter.record(event, failure, now) else {
-            return refusal;
-        };
+        let failure = Some(error);
+        let Some(times) = connection.audit_limiter.record(event, failure, now) else { return };
         let user = self.rights().user_name();
         let line = connection.layer.refusal_lines.lock().count(user, event.action(), now);
         if line <= LINES_MAX {
-            event.write(
-                self.rights(),
-                connection.from,
-                failure,
-                Some(&refusal.error.message),
-                times,
-            );
+            event.write(self.rights(), connection.from, failure, Some(&error.message), times);
         } else if line == LINES_MAX + 1 {
             let user = user.map(UserName::as_str);
             let what = event.action();
             tracing::info!(target: "audit", audit = true, user, what, "omitting further refusals for up to 10 s");
         }
-        refusal
     }
 
     /// Logs an operator's move of chosen messages, which travels as a settle.

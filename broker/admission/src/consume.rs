@@ -1,11 +1,14 @@
 //! The rules for consumers: what they may read, how many a connection has, and how much each holds.
 
+use std::sync::Arc;
+
+use bellwether_cluster::auth::{DeliveryGate, GateOwner, ReadCheck};
 use bellwether_cluster::config::Limits;
-use bellwether_protocol::error::ErrorCode;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 
 use crate::audit_event::AuditEvent;
-use crate::{Admission, Refusal, Rule, WayIn};
+use crate::{Admission, Refusal, Rule, WayIn, no_permission};
 
 /// What a subscription reads. A reply queue's consumer needs neither permission.
 #[derive(Clone, Default)]
@@ -15,7 +18,56 @@ pub struct Reads {
     pub binding: Option<(ExchangeName, RoutingKey)>,
 }
 
+impl Reads {
+    #[must_use]
+    pub fn of_queue(queue: &QueueName) -> Reads {
+        Reads { queue: Some(queue.clone()), binding: None }
+    }
+
+    /// What [`Admission::consume`] checks, for a [`DeliveryGate`].
+    #[must_use]
+    pub fn into_check(self) -> ReadCheck {
+        Arc::new(move |rights| {
+            if let Some((exchange, key)) = &self.binding {
+                rights.may_subscribe(exchange, key)?;
+            }
+            self.queue.as_ref().map_or(Ok(()), |queue| rights.may_read(queue))
+        })
+    }
+}
+
 impl Admission {
+    /// The gate for a consumer, if a login service decides for its user. A lasting denial closes
+    /// the connection, as the loss of a stored permission does.
+    pub fn delivery_gate(
+        &self,
+        check: impl FnOnce() -> ReadCheck,
+        wake: &Arc<dyn Fn() + Send + Sync>,
+    ) -> Option<DeliveryGate> {
+        self.rights().service()?;
+        let rights = Arc::clone(self.rights());
+        self.delivery_gate_with(check(), Arc::clone(wake), move |refusal| {
+            if let Some(service) = rights.service() {
+                service.end(refusal.message);
+            }
+        })
+    }
+
+    /// Like [`Admission::delivery_gate`], but a lasting denial calls `end`.
+    pub fn delivery_gate_with(
+        &self,
+        check: ReadCheck,
+        wake: Arc<dyn Fn() + Send + Sync>,
+        end: impl Fn(ErrorBody) + Send + Sync + 'static,
+    ) -> Option<DeliveryGate> {
+        let admission = self.clone();
+        let end = Box::new(move |error: ErrorBody| {
+            let event = AuditEvent::new("go on consuming in", admission.host());
+            end(admission.refuse(&event, no_permission(error)).error);
+        });
+        DeliveryGate::new(self.rights(), check, GateOwner { wake, end })
+    }
+
     /// Admits a subscription, at its start and after each change of the user.
     pub fn consume(&self, reads: &Reads) -> Result<(), Refusal> {
         if let Some((exchange, key)) = &reads.binding {

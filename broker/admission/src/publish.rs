@@ -1,5 +1,6 @@
 //! The rules for publishes: the address, the message's size, the memory alarm, and the trace span.
 
+use std::borrow::Borrow;
 use std::time::Instant;
 
 use bellwether_cluster::auth::ResourceKind;
@@ -35,17 +36,11 @@ impl AddressPermit {
 
     const WHOLE: AddressPermit = AddressPermit { spares_subscribers: false };
 
-    /// Whether the key is permitted for queues, but not as a topic for MQTT and STOMP subscribers.
+    /// Whether the key may be permitted only for queues. [`Admission::restrict`] then decides about
+    /// topic subscribers for each message, so its route must not be cached.
     #[must_use]
     pub fn spares_subscribers(self) -> bool {
         self.spares_subscribers
-    }
-
-    /// Removes the queues that the permit does not cover from a route.
-    pub fn restrict(self, queues: &mut Vec<QueueId>) {
-        if self.spares_subscribers {
-            queues.retain(|queue| !is_topic_log_id(*queue));
-        }
     }
 }
 
@@ -80,11 +75,45 @@ impl Admission {
         key: &RoutingKey,
     ) -> Result<AddressPermit, Refusal> {
         let rights = self.rights();
-        let checked = rights.may_publish(exchange, key);
-        let spares = checked.and_then(|()| rights.must_spare_subscribers(exchange, key));
-        let spares_subscribers = spares == Ok(true);
-        self.permit("publish to", &target(exchange, key), spares.map(drop))?;
-        Ok(AddressPermit { spares_subscribers })
+        self.permit("publish to", &target(exchange, key), rights.may_publish(exchange, key))?;
+        Ok(AddressPermit { spares_subscribers: rights.must_spare_subscribers(exchange, key) })
+    }
+
+    /// Removes the topic log from the `queues` of some messages, unless all their `keys` may reach
+    /// subscribers. Refuses messages that only subscribers would get.
+    #[inline]
+    pub fn restrict(
+        &self,
+        permit: AddressPermit,
+        (exchange, keys): (&ExchangeName, &[RoutingKey]),
+        headers: impl IntoIterator<Item = Option<impl Borrow<Bytes>>>,
+        queues: &mut Vec<QueueId>,
+    ) -> Result<(), Refusal> {
+        if !permit.spares_subscribers {
+            return Ok(());
+        }
+        let check =
+            || keys.iter().try_for_each(|key| self.rights().may_reach_subscribers(exchange, key));
+        // A delayed exchange routes later, without the publisher's permissions.
+        if queues.iter().any(|queue| self.catalog().is_delay_queue(*queue)) {
+            return self.permit("publish to", exchange, check());
+        }
+        let Some(at) = queues.iter().copied().position(is_topic_log_id) else { return Ok(()) };
+        let is_wanted =
+            |headers: Option<&Bytes>| !self.catalog().is_unwanted(&queues[at..=at], keys, headers);
+        let wanted =
+            headers.into_iter().filter(|it| is_wanted(it.as_ref().map(Borrow::borrow))).count();
+        if wanted > 0 {
+            let Err(error) = check() else { return Ok(()) };
+            // After an outage the subscribers may be owed the message, so it is not confirmed (G1).
+            if queues.len() == 1 || error.code != ErrorCode::AccessRefused {
+                return self.permit("publish to", exchange, Err(error));
+            }
+            self.metrics().topic_withheld.add(wanted as u64);
+            self.log_refusal(&AuditEvent::new("copy to the subscribers of", exchange), &error);
+        }
+        queues.remove(at);
+        Ok(())
     }
 
     /// Admits a will.
@@ -104,11 +133,9 @@ impl Admission {
         key: &RoutingKey,
     ) -> Result<AddressPermit, Refusal> {
         // The keys of long MQTT topics would make the cache large.
-        if key.as_str().len() <= NAME_BYTES_MAX
-            && self.access.may_publish(exchange, key).is_ok()
-            && self.rights().must_spare_subscribers(exchange, key) == Ok(false)
-        {
-            return Ok(AddressPermit::WHOLE);
+        if key.as_str().len() <= NAME_BYTES_MAX && self.access.may_publish(exchange, key).is_ok() {
+            let spares_subscribers = self.rights().must_spare_subscribers(exchange, key);
+            return Ok(AddressPermit { spares_subscribers });
         }
         self.address(exchange, key)
     }

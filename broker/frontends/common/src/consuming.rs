@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_admission::Reads;
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::relay::{SubscribeOptions, Subscription};
 use bellwether_protocol::error::ErrorCode;
@@ -65,10 +66,18 @@ impl Client {
             let rank = (self.rank, next_rank());
             terms.member.get_or_insert(GroupMember { rank, chooses_offset: false });
         }
+        let gate = self.admission.delivery_gate(|| Reads::of_queue(name).into_check(), &waker);
+        // Each pull is admitted by itself, and a reply queue needs no permission.
+        let gate = gate.filter(|_| !options.pulls && !QueueKind::of(queue).is_reply());
         let relay = &self.service.relay;
         let budget = Arc::clone(&self.inbox_budget);
         match relay.subscribe_or_read(&self.host, queue, (options, read), budget, waker).await {
-            Ok(subscription) => Ok(subscription),
+            Ok(subscription) => {
+                if let Some(gate) = gate {
+                    subscription.set_gate(gate);
+                }
+                Ok(subscription)
+            }
             Err(error) if QueueKind::of(queue).is_reply() => {
                 self.delete_with_consumer(queue).await;
                 Err(exception(error))

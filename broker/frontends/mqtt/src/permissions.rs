@@ -2,9 +2,10 @@
 //! their messages and its will.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bellwether_admission::Admission;
-use bellwether_cluster::auth::{ResourceKind, Rights, Users};
+use bellwether_cluster::auth::{ReadCheck, ResourceKind, Rights, Users};
 use bellwether_mqtt::{Error, Reason, topic};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
@@ -34,6 +35,8 @@ pub(super) struct Permissions {
     /// Set while it is checked whether the user may take a session from another.
     claims_from_user: bool,
     reads_every_topic: bool,
+    /// Whether `filters` has changed since [`Permissions::read_check`].
+    has_new_filters: bool,
 }
 
 impl Permissions {
@@ -51,6 +54,7 @@ impl Permissions {
             moved: BTreeSet::new(),
             former: VecDeque::new(),
             claims_from_user: false,
+            has_new_filters: true,
             reads_every_topic: reads_every_topic(admission.rights(), exchange),
         }
     }
@@ -112,7 +116,9 @@ impl Permissions {
     ) -> Result<(), ErrorBody> {
         let check = |rights: &Rights| {
             let mut all = queues.iter();
-            all.try_for_each(|queue| rights.may_use_session_queue(queue, request.clean_start, None))
+            all.try_for_each(|queue| {
+                rights.may_use_session_queue(queue, request.clean_start, false)
+            })
         };
         let rights = self.admission.rights();
         OptionFuture::from(rights.fetch_answers(|rights| drop(check(rights)))).await;
@@ -148,6 +154,7 @@ impl Permissions {
         if filter.contains('.') {
             self.dotted.insert(filter.to_owned());
         }
+        self.has_new_filters = true;
         Ok(self.filters.insert(filter.to_owned()))
     }
 
@@ -194,6 +201,7 @@ impl Permissions {
     pub fn remove(&mut self, filter: &str) {
         self.dotted.remove(filter);
         let Some(removed) = self.filters.take(filter) else { return };
+        self.has_new_filters = true;
         if self.reads_every_topic || self.has_login_service() || self.former.contains(&removed) {
             return;
         }
@@ -209,7 +217,23 @@ impl Permissions {
         self.reads_every_topic || self.has_login_service() || self.may_read(message)
     }
 
-    /// Such a service decides about a will or a subscription, and not again about its messages.
+    pub fn has_new_filters(&self) -> bool {
+        self.has_new_filters
+    }
+
+    /// What a login service must go on allowing: the filters, and reading the session's `queues`.
+    pub fn read_check(&mut self, queues: BTreeSet<String>) -> ReadCheck {
+        self.has_new_filters = false;
+        let exchange = self.exchange.clone();
+        let keys = Vec::from_iter(self.filters.iter().filter_map(|it| topic::binding_key(it).ok()));
+        Arc::new(move |rights| {
+            rights.may_read_named(ResourceKind::Exchange, exchange.as_str())?;
+            queues.iter().try_for_each(|it| rights.may_read_named(ResourceKind::Queue, it))?;
+            keys.iter().try_for_each(|key| rights.may_subscribe(&exchange, key))
+        })
+    }
+
+    /// Such a service decides about a will or a subscription, and not about single messages.
     pub fn has_login_service(&self) -> bool {
         self.admission.rights().service().is_some()
     }
@@ -293,9 +317,15 @@ impl Claimant for Permissions {
         session: &ForeignSession,
     ) -> Result<(), ErrorBody> {
         let (client_id, rights) = (&request.client_id, self.admission.rights());
-        for queue in &session.queues {
-            let decision =
-                rights.may_use_session_queue(queue, request.clean_start, Some(&session.user));
+        // A session without subscriptions still has a connection and a will to lose.
+        let unused = session.queues.is_empty().then(|| session_queue(client_id, 1));
+        for queue in session.queues.iter().chain(&unused) {
+            let decision = rights.may_use_session_queue(queue, request.clean_start, true);
+            let decision = decision.map_err(|error| {
+                let message =
+                    format!("another user's session has this client id: {}", error.message);
+                ErrorBody { message, ..error }
+            });
             self.admission
                 .permit("take over session", client_id, decision)
                 .map_err(|it| it.error)?;

@@ -125,6 +125,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let (key, outbox) = (self.service.next_consumer(), Arc::clone(&self.outbox));
         let service = Arc::clone(&self.service);
         let outlet = ClientConsumer::new(key, handle, queue, terms, id, outbox, service);
+        outlet.follow_login_service(&self.admission);
         outlet.set_held(Some(HeldDeliveries::new(self.host.clone(), Arc::clone(&self.overshoot))));
         if let Some(registration) = &self.registration {
             let tag = format!("consumer-{}", handle.0);

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
+use bellwether_admission::{Admission, Reads};
+use bellwether_cluster::auth::DeliveryGate;
 use bellwether_cluster::stats::IndexedConsumer;
 use bellwether_protocol::client::{
     BrokerFrame, ConsumerAttached, ConsumerTerms, DeliveredRun, Response,
@@ -18,7 +20,7 @@ use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::stream::ReaderAttached;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::{
-    ConsumerKey, ConsumerSink, Lease, MessageSelector, ReadPermit,
+    ConsumerKey, ConsumerSink, Lease, MessageSelector, ReadPermit, ShardInput,
 };
 use bellwether_shard::telemetry::memory::{PermitWaiter, PlaceInLine};
 use parking_lot::{Mutex, MutexGuard};
@@ -54,6 +56,8 @@ pub(super) struct ClientConsumer {
     indexed: Mutex<Option<IndexedConsumer>>,
     /// `None` on a relay connection, whose other end counts for its own clients.
     held: Mutex<Option<HeldDeliveries>>,
+    /// Set if a login service decides for its user.
+    gate: OnceLock<DeliveryGate>,
     place: PlaceInLine,
     outbox: Arc<Outbox>,
     service: Arc<Service>,
@@ -85,6 +89,7 @@ impl ClientConsumer {
             last_settle_number: AtomicU64::new(0),
             indexed: Mutex::default(),
             held: Mutex::default(),
+            gate: OnceLock::new(),
             place: PlaceInLine::default(),
             outbox,
             service,
@@ -101,6 +106,35 @@ impl ClientConsumer {
         // An ack frees nothing in a stream.
         if QueueKind::of(queue).is_stream() {
             self.set_held(None);
+        }
+    }
+
+    /// Has a login service asked again about the consumer. A lasting denial closes it alone.
+    pub fn follow_login_service(&self, admission: &Admission) {
+        if admission.rights().service().is_none() {
+            return;
+        }
+        let (woken, ended) = (self.weak_self.clone(), self.weak_self.clone());
+        let wake = Arc::new(move || {
+            if let Some(consumer) = woken.upgrade() {
+                consumer.resume();
+            }
+        });
+        let end = move |refusal| {
+            if let Some(consumer) = ended.upgrade() {
+                tokio::spawn(consumer.revoke(refusal));
+            }
+        };
+        let check = Reads::of_queue(&self.queue_name).into_check();
+        if let Some(gate) = admission.delivery_gate_with(check, wake, end) {
+            self.gate.get_or_init(|| gate);
+        }
+    }
+
+    async fn revoke(self: Arc<Self>, refusal: ErrorBody) {
+        self.closed(refusal);
+        if let Some(queue) = self.queue() {
+            self.service.send_to(queue, ShardInput::Detach { queue, consumer: self.key }).await;
         }
     }
 
@@ -269,7 +303,8 @@ impl ConsumerSink for ClientConsumer {
     }
 
     fn has_capacity(&self) -> bool {
-        self.weak_self.upgrade().is_some_and(|outlet| self.outbox.has_capacity_for(outlet))
+        self.gate.get().is_none_or(|gate| gate.admits(|| true))
+            && self.weak_self.upgrade().is_some_and(|outlet| self.outbox.has_capacity_for(outlet))
     }
 
     fn permit_cached(&self, bytes: u64) -> bool {

@@ -62,7 +62,9 @@ impl Session {
         };
         // The permissions may have changed meanwhile.
         let permitted = self.connection.client.admission.consume(&reads).map_err(refused);
-        let subscription = Subscription::new(id, text, options.ack, reads, source);
+        let wake = self.subscriptions.waker(slot, &self.connection);
+        let subscription = Subscription::new(id, text, options.ack, reads, source)
+            .gated(&self.connection.client.admission, &wake);
         self.subscriptions.add(slot, subscription.listed(&self.connection));
         permitted?;
         match started {

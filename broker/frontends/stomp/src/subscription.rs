@@ -3,8 +3,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bellwether_admission::Reads;
+use bellwether_admission::{Admission, Reads};
 use bellwether_amqp::{BasicProperties, Exception, message};
+use bellwether_cluster::auth::DeliveryGate;
 use bellwether_cluster::relay::Taken;
 use bellwether_cluster::stats::{ConsumerOutline, IndexedConsumer};
 use bellwether_protocol::client::{RequeueCause, Settlement};
@@ -43,6 +44,8 @@ pub(super) struct Subscription {
     pub reads: Reads,
     pub source: Source,
     pub unacked: Unacked,
+    /// For a topic. A queue's consumer has its own.
+    gate: Option<DeliveryGate>,
     /// The entry of its consumer in the registry.
     indexed: Option<IndexedConsumer>,
     /// The ids of the deliveries that the socket may not have accepted.
@@ -74,6 +77,7 @@ impl Subscription {
             reads,
             source,
             unacked: Unacked::default(),
+            gate: None,
             indexed: None,
             unwritten: Unwritten::default(),
         }
@@ -89,6 +93,17 @@ impl Subscription {
                 ..ConsumerOutline::default()
             };
             self.indexed = Some(registration.consumers().add(&consumer.name, outline));
+        }
+        self
+    }
+
+    /// Has a login service asked again about all that it reads.
+    pub fn gated(mut self, admission: &Admission, wake: &Arc<dyn Fn() + Send + Sync>) -> Self {
+        let check = || self.reads.clone().into_check();
+        match self.consumer().map(|consumer| consumer.relayed.gate()) {
+            Some(Some(gate)) => gate.set_check(check()),
+            Some(None) => {}
+            None => self.gate = admission.delivery_gate(check, wake),
         }
         self
     }
@@ -132,6 +147,9 @@ impl Subscription {
                     buffer.expire(|it| it.expires_ms.is_some_and(|at| at <= log.now_ms()));
                 if expired > 0 {
                     connection.client.service.metrics.topic_dropped_expired.add(expired);
+                }
+                if self.gate.as_ref().is_some_and(|gate| !gate.admits(|| buffer.ready() > 0)) {
+                    return Ok(false);
                 }
                 let Some((id, message, redelivered)) = buffer.take() else { return Ok(false) };
                 let message = Arc::clone(message);

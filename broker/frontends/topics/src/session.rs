@@ -140,6 +140,17 @@ impl Session {
         next
     }
 
+    /// Whether a message waits to be sent.
+    pub fn has_waiting(&self) -> bool {
+        self.mailbox.inbox.lock().waiting() > 0
+    }
+
+    /// Like [`Session::next`], but sends no waiting message.
+    pub fn next_release(&self) -> Option<Outgoing> {
+        let now_ms = || self.hub.now_ms();
+        self.update(|inbox| (inbox.waiting() == 0).then(|| inbox.next(0, now_ms))?)
+    }
+
     /// Finishes a delivery. Returns whether it was in flight.
     pub fn acknowledge(&self, packet_id: u16) -> bool {
         self.update(|inbox| inbox.acknowledge(packet_id))

@@ -6,14 +6,14 @@
 //!
 //! *Invariants:* only a `deny`, a 401 or a 403 withdraws a permission. A failed request leaves the
 //! last `allow` in force for `outage-grace`, and is otherwise reported as temporary. While the service
-//! works, only a publish goes on under an expired `allow`.
+//! works, only a publish or a running consumer goes on under an expired `allow`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use ring::digest::{Context, SHA256};
+use ring::digest::{SHA256, digest};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
@@ -35,6 +35,9 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
 /// How long a publish waits for the renewal of an `allow`, before it goes on with the old one.
 const RENEWAL_WAIT_MAX: Duration = Duration::from_millis(250);
 
+/// The concurrent requests for running consumers. The other connections stay free for logins.
+const RECHECKS_MAX: usize = 8;
+
 /// The digest of a question.
 type Key = [u8; 32];
 
@@ -52,7 +55,16 @@ pub enum Wait<'a> {
 
 /// The questions that some checks are going to ask.
 #[derive(Default)]
-pub struct Questions(Mutex<Vec<Question>>);
+pub struct Questions(Mutex<Collected>);
+
+#[derive(Default)]
+struct Collected {
+    missing: BTreeMap<Key, Question>,
+    /// What [`Answers::recheck`] has fetched. The checks use these even once they have expired.
+    rechecked: HashMap<Key, Answer>,
+    /// When the first of the answers expires that the checks have used.
+    expires_at: Option<Instant>,
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct Answer {
@@ -83,6 +95,7 @@ pub(super) struct Answers {
     grace: Duration,
     entries: Mutex<Generations>,
     blocked_threads: Semaphore,
+    rechecks: Semaphore,
 }
 
 /// When the newer generation is full, the older one is dropped.
@@ -94,15 +107,21 @@ struct Generations {
 
 impl Questions {
     pub(super) fn take(&self) -> Vec<Question> {
-        std::mem::take(&mut self.lock())
+        std::mem::take(&mut self.lock().missing).into_values().collect()
+    }
+
+    /// When the first of the answers expires that the checks have used.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<Instant> {
+        self.lock().expires_at
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        self.lock().missing.is_empty()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Question>> {
+    fn lock(&self) -> MutexGuard<'_, Collected> {
         self.0.lock()
     }
 }
@@ -149,12 +168,35 @@ impl Answers {
             grace: duration("outage-grace", grace, 0..=604_800)?,
             entries: Mutex::default(),
             blocked_threads: Semaphore::new(BLOCKED_THREADS_MAX),
+            rechecks: Semaphore::new(RECHECKS_MAX),
         })
+    }
+
+    pub fn ttl(&self) -> Duration {
+        self.ttl
+    }
+
+    pub fn is_down(&self) -> bool {
+        self.client.is_down()
+    }
+
+    /// Fetches the missing answers one by one, behind the requests that a client waits for.
+    pub async fn recheck(&self, questions: &Questions) {
+        for question in questions.take() {
+            let _turn = self.rechecks.acquire().await.expect("the semaphore is never closed");
+            self.client.await_free_connection().await;
+            let key = key_of(&question);
+            let answer = match self.unexpired(&key) {
+                Some(answer) => answer,
+                None => self.fetch(key, question).await,
+            };
+            questions.lock().rechecked.insert(key, answer);
+        }
     }
 
     pub async fn get(self: &Arc<Self>, question: Question) -> Answer {
         let key = key_of(&question);
-        match self.next_step(key, &question, Wait::ForAnswer) {
+        match self.next_step(key, Wait::ForAnswer) {
             Step::Use(answer) => answer,
             Step::Ask(limit, fallback) => {
                 let answers = Arc::clone(self);
@@ -169,14 +211,9 @@ impl Answers {
     pub fn get_blocking(self: &Arc<Self>, question: Question, wait: Wait<'_>) -> Option<Answer> {
         let key = key_of(&question);
         if let Wait::Collect(questions) = wait {
-            let cached = self.entries().get(&key).filter(|it| Instant::now() < it.expires_at);
-            let mut questions = questions.lock();
-            if cached.is_none() && questions.iter().all(|it| key_of(it) != key) {
-                questions.push(question);
-            }
-            return cached;
+            return self.collect(key, question, &mut questions.lock());
         }
-        let (limit, fallback) = match self.next_step(key, &question, wait) {
+        let (limit, fallback) = match self.next_step(key, wait) {
             Step::Use(answer) => return Some(answer),
             Step::Ask(limit, fallback) => (limit, fallback),
         };
@@ -192,9 +229,24 @@ impl Answers {
         Some(thread.and_then(block).unwrap_or(fallback))
     }
 
-    fn next_step(&self, key: Key, question: &Question, wait: Wait<'_>) -> Step {
+    fn collect(&self, key: Key, question: Question, collected: &mut Collected) -> Option<Answer> {
+        let known = collected.rechecked.get(&key).copied().or_else(|| self.unexpired(&key));
+        let Some(answer) = known else {
+            collected.missing.insert(key, question);
+            return None;
+        };
+        let first = collected.expires_at.get_or_insert(answer.expires_at);
+        *first = answer.expires_at.min(*first);
+        Some(answer)
+    }
+
+    fn unexpired(&self, key: &Key) -> Option<Answer> {
+        self.entries().get(key).filter(|answer| Instant::now() < answer.expires_at)
+    }
+
+    fn next_step(&self, key: Key, wait: Wait<'_>) -> Step {
         let (now, is_down) = (Instant::now(), self.client.is_down());
-        let limit = self.client.timeout() * question.rounds_max() + REFUSAL_LIFETIME;
+        let limit = self.client.timeout() + REFUSAL_LIFETIME;
         let mut entries = self.entries();
         let known = entries.get(&key);
         let keeps_denial = matches!(wait, Wait::BrieflyUnlessDenied);
@@ -264,10 +316,5 @@ impl Generations {
 }
 
 fn key_of(question: &Question) -> Key {
-    let mut digest = Context::new(&SHA256);
-    digest.update(question.query.as_bytes());
-    if let Some(forms) = &question.forms {
-        digest.update(forms.dotted.query.as_bytes());
-    }
-    digest.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
+    digest(&SHA256, question.query.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }

@@ -15,13 +15,12 @@ use hyper::{Request, StatusCode};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
-use tracing::{debug, info};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::info;
 use url::form_urlencoded::{self, Serializer};
 use url::{Position, Url};
 use zeroize::Zeroizing;
 
-use super::slashes::{self, KeyForms};
 use super::unavailable;
 use crate::http::{HttpClient, HttpError};
 use crate::network::{Network, is_loopback, parse_url};
@@ -36,6 +35,8 @@ const CONNECTIONS_MAX: usize = 64;
 /// One request in this many closes its connection. A server at its limit of connections then gets
 /// to those that wait, also while the others stay busy.
 const CLOSING_INTERVAL: u64 = 16;
+
+const FREE_CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 const REASON_CHARACTERS_MAX: usize = 200;
 
@@ -64,8 +65,6 @@ pub(super) struct Question {
     endpoint: Endpoint,
     /// The parameters, form-encoded. Each endpoint has different ones.
     pub query: Zeroizing<String>,
-    /// If it asks whether a key with slashes may reach topic subscribers, that key's other forms.
-    pub forms: Option<Box<KeyForms<Question>>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -81,13 +80,6 @@ pub(super) enum Verdict {
     Forbidden(StatusCode),
     /// Another status that blames the request, such as an ingress's 404 during a redeployment.
     Rejected(StatusCode),
-}
-
-/// A request that has got no verdict.
-struct Failure {
-    cause: String,
-    /// Whether the service's code may have failed on this request alone.
-    may_be_crash: bool,
 }
 
 pub(super) struct Client {
@@ -130,16 +122,7 @@ impl Verdict {
 
 impl Question {
     pub fn new(endpoint: Endpoint) -> Question {
-        Question { endpoint, query: Zeroizing::default(), forms: None }
-    }
-
-    pub fn with_forms(self, forms: KeyForms<Question>) -> Question {
-        Question { forms: Some(Box::new(forms)), ..self }
-    }
-
-    /// The most requests in a row that its verdict takes.
-    pub fn rounds_max(&self) -> u32 {
-        if self.forms.is_some() { slashes::ROUNDS_MAX } else { 1 }
+        Question { endpoint, query: Zeroizing::default() }
     }
 
     /// Adds a parameter, unless its value is `None`.
@@ -198,54 +181,34 @@ impl Client {
         self.outage.is_open()
     }
 
-    pub async fn ask(&self, question: &Question) -> Result<Verdict, LoginError> {
-        match &question.forms {
-            Some(forms) => slashes::ask(self, question, forms).await,
-            None => self.ask_once(question).await,
+    /// Waits until no login or other request waits for a connection, or for one `timeout`.
+    pub async fn await_free_connection(&self) {
+        let deadline = Instant::now() + self.timeout();
+        while self.turns.available_permits() == 0 && Instant::now() < deadline {
+            sleep(FREE_CONNECTION_CHECK_INTERVAL).await;
         }
     }
 
     /// Sends one request, and logs a denial.
-    pub async fn ask_once(&self, question: &Question) -> Result<Verdict, LoginError> {
+    pub async fn ask(&self, question: &Question) -> Result<Verdict, LoginError> {
         let _place = self.outage.admit_login()?;
         let began = Instant::now();
-        let verdict = self.fetch_verdict(question).await.map_err(|it| unavailable(it.cause));
+        let verdict = self.fetch_verdict(question).await.map_err(unavailable);
         self.outage.record(began, &verdict);
         verdict.inspect(|verdict| self.log_denial(question, verdict))
     }
 
-    /// Sends a request that the service may not have been written for. `None` if it has crashed on
-    /// it, which counts as no outage.
-    pub async fn probe(&self, question: &Question) -> Result<Option<Verdict>, LoginError> {
-        let _place = self.outage.admit_login()?;
-        let began = Instant::now();
-        let verdict = match self.fetch_verdict(question).await {
-            Err(failure) if failure.may_be_crash => {
-                debug!(cause = failure.cause, "the login service has failed on a form of a key");
-                return Ok(None);
-            }
-            fetched => fetched.map_err(|failure| unavailable(failure.cause)),
-        };
-        self.outage.record(began, &verdict);
-        verdict.map(Some)
-    }
-
     /// Without a `topic-path`, no topic is allowed.
-    async fn fetch_verdict(&self, question: &Question) -> Result<Verdict, Failure> {
+    async fn fetch_verdict(&self, question: &Question) -> Result<Verdict, String> {
         let Some(target) = self.targets.get(question.endpoint as usize) else {
             return Ok(Verdict::Deny { reason: String::new() });
         };
-        let (cause, may_be_crash) =
-            match timeout(self.timeout(), self.exchange(target, question)).await {
-                Ok(Ok((status, body))) => match parse_verdict(question, status, &body) {
-                    Ok(verdict) => return Ok(verdict),
-                    Err(cause) => (cause, !TEMPORARY_STATUSES.contains(&status)),
-                },
-                // Some servers close the connection when a handler crashes.
-                Ok(Err(error)) => (error.to_string(), true),
-                Err(_) => (format!("no answer within {:?}", self.timeout()), false),
-            };
-        Err(Failure { cause: format!("{}: {cause}", target.shown()), may_be_crash })
+        let verdict = match timeout(self.timeout(), self.exchange(target, question)).await {
+            Ok(Ok((status, body))) => parse_verdict(question, status, &body),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err(format!("no answer within {:?}", self.timeout())),
+        };
+        verdict.map_err(|cause| format!("{}: {cause}", target.shown()))
     }
 
     async fn exchange(
@@ -280,7 +243,7 @@ impl Client {
     }
 
     /// The name of a refused login is not logged, because people type their password there.
-    pub fn log_denial(&self, question: &Question, verdict: &Verdict) {
+    fn log_denial(&self, question: &Question, verdict: &Verdict) {
         let explanation = verdict.explanation();
         let mut logged_at = self.denial_logged_at.lock();
         if explanation.is_empty() || logged_at.is_some_and(|at| at.elapsed() < DENIAL_LOG_INTERVAL)

@@ -3,7 +3,6 @@
 
 mod answers;
 mod client;
-mod slashes;
 mod user;
 
 use std::path::Path;
@@ -17,7 +16,6 @@ use bellwether_protocol::names::UserName;
 use self::answers::Answers;
 pub use self::answers::{BLOCKED_THREADS_MAX, Questions, Wait};
 use self::client::{Client, Endpoint, Question, Verdict};
-pub use self::slashes::KeyForms;
 pub use self::user::ServiceUser;
 use crate::settings::ServiceSettings;
 use crate::{Grants, Identity, LoginContext, LoginError, Provider, ProviderKind};

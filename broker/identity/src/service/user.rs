@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::answers::{Answers, Questions, Wait};
 use super::client::{Endpoint, Question, Verdict};
-use super::slashes::KeyForms;
 use crate::{LoginError, Permission};
 
 /// The shortest time between two reports that write permissions have expired.
@@ -27,6 +26,7 @@ pub struct ServiceUser {
     client_id: Option<String>,
     state: Mutex<State>,
     expiry_changed: Notify,
+    ended: Notify,
 }
 
 #[derive(Default)]
@@ -36,6 +36,7 @@ struct State {
     /// When the first of the write permissions expires that the connection may have cached.
     writes_expire_at: Option<Instant>,
     was_refused_by_status: bool,
+    end_reason: Option<String>,
 }
 
 impl ServiceUser {
@@ -52,6 +53,7 @@ impl ServiceUser {
             client_id: client_id.map(str::to_owned),
             state: Mutex::default(),
             expiry_changed: Notify::new(),
+            ended: Notify::new(),
         }
     }
 
@@ -135,22 +137,35 @@ impl ServiceUser {
         self.decide(permission, wait, self.key_question(permission, vhost, exchange, key))
     }
 
-    /// Like [`ServiceUser::permits_key`]: whether a key with slashes may reach topic subscribers.
-    ///
-    /// # Errors
-    /// The service is unavailable.
-    pub fn permits_slashes(
-        &self,
-        wait: Wait<'_>,
-        vhost: &str,
-        exchange: &str,
-        key: &str,
-        forms: &KeyForms<String>,
-    ) -> Result<bool, LoginError> {
-        let about = |key: &str| self.key_question(Permission::Write, vhost, exchange, key);
-        let controls = forms.controls.each_ref().map(|form| about(form));
-        let question = about(key).with_forms(KeyForms { dotted: about(&forms.dotted), controls });
-        self.decide(Permission::Write, wait, question)
+    /// Like [`ServiceUser::fetch`], for a running consumer. It yields to logins.
+    pub async fn recheck(&self, questions: &Questions) {
+        self.answers.recheck(questions).await;
+    }
+
+    /// How long an `allow` is cached.
+    pub fn cache_ttl(&self) -> Duration {
+        self.answers.ttl()
+    }
+
+    /// Whether the last requests to the service have failed.
+    pub fn is_down(&self) -> bool {
+        self.answers.is_down()
+    }
+
+    /// Ends this login, and with it its connection.
+    pub fn end(&self, reason: String) {
+        self.state().end_reason = Some(reason);
+        self.ended.notify_one();
+    }
+
+    /// Resolves with the reason for [`ServiceUser::end`]. Cancel-safe.
+    pub async fn ended(&self) -> String {
+        loop {
+            if let Some(reason) = self.state().end_reason.take() {
+                return reason;
+            }
+            self.ended.notified().await;
+        }
     }
 
     /// Resolves when the connection must forget the addresses that it may publish to. It never does

@@ -2,6 +2,7 @@
 //! does not reveal what exists. Publish permission is cached per address until the user's record
 //! changes.
 
+mod delivery_gate;
 mod dry_run;
 mod events;
 mod outside;
@@ -28,6 +29,7 @@ use bellwether_protocol::topic_log::is_topic_log;
 use bellwether_shard::names::reply;
 use bellwether_shard::names::shell_quote::{flag_for_shell, quote_for_shell, vhost_flag};
 
+pub use self::delivery_gate::{DeliveryGate, GateOwner, ReadCheck};
 use self::rabbitmq::DEFAULT_EXCHANGE;
 pub use self::topics::names_sparkplug_namespace;
 use super::User;
@@ -45,6 +47,8 @@ enum Operation {
     Write,
     /// Writing a message now. Only this may go on under a login service's expired answer.
     Publish,
+    /// Like `Publish`, where a denial refuses nothing yet, so that a cached one may be older.
+    PublishTentatively,
     Read,
 }
 
@@ -52,7 +56,7 @@ impl Operation {
     fn name(self) -> &'static str {
         match self {
             Operation::Configure => "configure",
-            Operation::Write | Operation::Publish => "write",
+            Operation::Write | Operation::Publish | Operation::PublishTentatively => "write",
             Operation::Read => "read",
         }
     }
@@ -60,7 +64,9 @@ impl Operation {
     fn of(self, permitted: &PermissionPatterns) -> Option<&Pattern> {
         match self {
             Operation::Configure => permitted.configure.as_deref(),
-            Operation::Write | Operation::Publish => permitted.write.as_deref(),
+            Operation::Write | Operation::Publish | Operation::PublishTentatively => {
+                permitted.write.as_deref()
+            }
             Operation::Read => permitted.read.as_deref(),
         }
     }

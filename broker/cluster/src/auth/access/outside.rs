@@ -1,6 +1,6 @@
 //! Permission checks for outside users, whose grants have globs for virtual hosts and exchanges.
 
-use bellwether_identity::{KeyForms, Permission, Wait};
+use bellwether_identity::{Permission, Wait};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 
 use super::{Operation, Resource, Rights};
@@ -11,7 +11,9 @@ impl From<Operation> for Permission {
     fn from(operation: Operation) -> Permission {
         match operation {
             Operation::Configure => Permission::Configure,
-            Operation::Write | Operation::Publish => Permission::Write,
+            Operation::Write | Operation::Publish | Operation::PublishTentatively => {
+                Permission::Write
+            }
             Operation::Read => Permission::Read,
         }
     }
@@ -69,48 +71,16 @@ impl Rights {
         if verdict.map_err(service_unavailable)? {
             return Ok(());
         }
-        Err(self.key_refusal(user, operation, exchange, key))
-    }
-
-    /// The login service's refusal of a key with slashes for topic subscribers.
-    pub(super) fn outside_refusal_of_forms(
-        &self,
-        user: &Outside,
-        exchange: &str,
-        key: &str,
-        forms: &KeyForms<String>,
-        is_unwanted: bool,
-    ) -> Result<Option<ErrorBody>, ErrorBody> {
-        let Some(service) = &user.identity.service else { return Ok(None) };
-        let wait = match self.asking(Operation::Publish) {
-            (_, Wait::Briefly) if is_unwanted => Wait::BrieflyUnlessDenied,
-            (_, wait) => wait,
-        };
-        let verdict = service.permits_slashes(wait, self.host_name(), exchange, key, forms);
-        if verdict.map_err(service_unavailable)? {
-            return Ok(None);
-        }
-        Ok(Some(self.key_refusal(user, Operation::Publish, exchange, &forms.dotted)))
-    }
-
-    fn key_refusal(
-        &self,
-        user: &Outside,
-        operation: Operation,
-        exchange: &str,
-        key: &str,
-    ) -> ErrorBody {
-        let (verb, host) = (operation.name(), self.host_name());
-        refusal(
-            user,
-            &format!("{verb} topic {key:?} of exchange {exchange} in virtual host {host}"),
-        )
+        let verb = operation.name();
+        let action = format!("{verb} topic {key:?} of exchange {exchange} in virtual host {host}");
+        Err(refusal(user, &action))
     }
 
     fn asking(&self, operation: Operation) -> (Permission, Wait<'_>) {
         let wait = match &self.questions {
             Some(questions) => Wait::Collect(questions),
             None if operation == Operation::Publish => Wait::Briefly,
+            None if operation == Operation::PublishTentatively => Wait::BrieflyUnlessDenied,
             None => Wait::ForAnswer,
         };
         (operation.into(), wait)

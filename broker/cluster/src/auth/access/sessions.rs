@@ -1,13 +1,12 @@
 //! Who may see, take over and delete MQTT sessions and retained messages, and what is allowed on
 //! the topic log that stores them. That stream holds every user's data, so no pattern covers it.
 
-use bellwether_identity::ProviderKind;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
     AmqpRequest, RecoveryRequest, Request, SessionsRequest, UserTag,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::names::{ExchangeName, RoutingKey, UserName};
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::topic_log::{self, is_topic_log};
 
 use super::{Operation, Resource, Rights};
@@ -49,9 +48,8 @@ impl Rights {
     }
 
     /// Checks the queue in which RabbitMQ would keep an existing session. Resuming it needs `read`
-    /// there, and replacing it needs `configure`. A login service is always asked. Other users are
-    /// checked only for the session of another user, `owner`, and only if the permissions of one of
-    /// the two cover such queues.
+    /// there, and replacing it needs `configure`. The check applies to the session of another
+    /// user, and to every session if a login service decides.
     ///
     /// # Errors
     /// [`ErrorCode::AccessRefused`], or the login service is unavailable.
@@ -59,39 +57,13 @@ impl Rights {
         &self,
         queue: &str,
         is_replaced: bool,
-        owner: Option<&str>,
+        is_foreign: bool,
     ) -> Result<(), ErrorBody> {
+        if !is_foreign && self.service().is_none() {
+            return Ok(());
+        }
         let operation = if is_replaced { Operation::Configure } else { Operation::Read };
-        let is_guarded = owner.is_some_and(|owner| {
-            self.names_session_queues(operation) || self.is_guarded_for(owner, operation, queue)
-        });
-        if self.service().is_some() || is_guarded {
-            return self.check_permission(operation, Resource::Queue(queue));
-        }
-        Ok(())
-    }
-
-    /// Whether `owner` has a permission on its session's queue, as it would need in RabbitMQ.
-    fn is_guarded_for(&self, owner: &str, operation: Operation, queue: &str) -> bool {
-        if owner.split_once(':').is_some_and(|(kind, _)| kind == ProviderKind::Service.name()) {
-            return true;
-        }
-        let users = self.catalog.as_ref().and_then(|catalog| catalog.0.users().ok());
-        let (Some(users), Ok(owner)) = (users, UserName::new(owner)) else { return false };
-        let permitted = users.get(&owner).and_then(|owner| owner.permitted(&self.host));
-        permitted.and_then(|it| operation.of(it)).is_some_and(|pattern| pattern.permits(queue))
-    }
-
-    /// Whether the user's permissions are written for RabbitMQ's session queues.
-    fn names_session_queues(&self, operation: Operation) -> bool {
-        const PREFIX: &str = "mqtt-";
-        let Some(user) = self.user() else { return false };
-        let pattern = user.permitted(&self.host).and_then(|permitted| operation.of(permitted));
-        let scopes = user.outside().map(|outside| outside.identity.grants.scopes());
-        let own_queue = topic_log::session_queue(user.name.as_str(), 1);
-        pattern.is_some_and(|pattern| pattern.as_str().contains(PREFIX))
-            || scopes.iter().flatten().any(|scope| scope.contains(PREFIX))
-            || self.check_permission(operation, Resource::Queue(&own_queue)).is_ok()
+        self.check_permission(operation, Resource::Queue(queue))
     }
 
     pub(super) fn check_sessions_request(

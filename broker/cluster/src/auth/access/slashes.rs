@@ -1,85 +1,57 @@
 //! Routing keys with slashes. A topic permission sees `cmd/valve` as one word, but MQTT subscribers
 //! see two levels, which the permission calls `cmd.valve`.
 
-use bellwether_identity::KeyForms;
-use bellwether_protocol::error::ErrorBody;
+use bellwether_coordinator::users::Pattern;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use super::service::CatalogHandle;
 use super::{Operation, Rights};
 
-/// Replacements for a slash: a character that permissions do not name, and a dot between altered
-/// words. A permission that allows one of them, but not the dotted key, forbids that topic.
-const CONTROL_SEPARATORS: [&str; 2] = ["~", "x.x"];
-
 impl Rights {
-    /// Whether a permitted key must not reach topic subscribers.
-    ///
-    /// # Errors
-    /// The message would reach a subscriber, or the login service is unavailable.
-    pub fn must_spare_subscribers(
-        &self,
-        exchange: &ExchangeName,
-        key: &RoutingKey,
-    ) -> Result<bool, ErrorBody> {
-        let (Some(user), Some(CatalogHandle(catalog))) = (&self.user, &self.catalog) else {
-            return Ok(false);
-        };
-        if !key.as_str().contains('/') || exchange.is_default() {
-            return Ok(false);
+    /// Whether a permitted key needs [`Rights::may_reach_subscribers`] for each message.
+    pub fn must_spare_subscribers(&self, exchange: &ExchangeName, key: &RoutingKey) -> bool {
+        let Some(CatalogHandle(catalog)) = &self.catalog else { return false };
+        let has_slash = key.as_str().contains('/') && !exchange.is_default();
+        if !has_slash || !self.depends_on_key(exchange) {
+            return false;
         }
-        // A scope's wildcard matches a dot wherever it matches a slash.
-        let pattern = user.topics(&self.host, exchange).and_then(|keys| keys.write.as_deref());
-        let asks_service = user.service().is_some() && self.may_be_topic_exchange(exchange);
-        let has_rules = pattern.is_some() || asks_service;
-        if !has_rules || !catalog.leads_to_topics(&self.host, exchange) {
-            return Ok(false);
-        }
-        let log = catalog.topic_log(&self.host);
         // Without MQTT and STOMP, a service gets only the requests that RabbitMQ sends.
-        if log.is_none() && asks_service {
-            return Ok(true);
-        }
-        let is_wanted = || log.map_or(Some(false), |log| catalog.is_wanted(&[log], [key], None));
-        let is_unwanted = asks_service && is_wanted() == Some(false);
-        let mut refusal = match self.evaded_refusal(exchange, key, is_unwanted) {
-            Ok(Some(refusal)) => refusal,
-            Ok(None) => return Ok(false),
-            Err(_) if is_wanted() == Some(false) => return Ok(true),
-            Err(outage) => return Err(outage),
-        };
-        if is_wanted() != Some(true) {
-            return Ok(true);
-        }
-        refusal.message +=
-            &format!(". Subscribers would get the key {:?} as that topic", key.as_str());
-        Err(refusal)
+        catalog.leads_to_topics(&self.host, exchange)
+            && (catalog.topic_log(&self.host).is_none() && self.service().is_some()
+                || self.check_dotted(Operation::PublishTentatively, exchange, key).is_err())
     }
 
-    /// The refusal of a permitted key's dotted form, unless the permission is written with slashes.
-    fn evaded_refusal(
+    /// Checks that a permitted key may reach topic subscribers.
+    ///
+    /// # Errors
+    /// Its dotted form is not permitted, or the login service is unavailable.
+    pub fn may_reach_subscribers(
         &self,
         exchange: &ExchangeName,
         key: &RoutingKey,
-        is_unwanted: bool,
-    ) -> Result<Option<ErrorBody>, ErrorBody> {
-        let with = |separator: &str| {
-            self.permission_spelling(&key.as_str().replace('/', separator)).into_owned()
-        };
-        let forms = KeyForms { dotted: with("."), controls: CONTROL_SEPARATORS.map(with) };
-        if let Some(outside) = self.outside() {
-            let published = self.permission_spelling(key.as_str());
-            return self.outside_refusal_of_forms(
-                outside,
-                exchange.as_str(),
-                &published,
-                &forms,
-                is_unwanted,
+    ) -> Result<(), ErrorBody> {
+        self.check_dotted(Operation::Publish, exchange, key)
+    }
+
+    fn check_dotted(
+        &self,
+        operation: Operation,
+        exchange: &ExchangeName,
+        key: &RoutingKey,
+    ) -> Result<(), ErrorBody> {
+        let key = key.as_str();
+        let dotted = RoutingKey::for_matching(&key.replace('/', "."))
+            .map_err(|error| ErrorBody::not_done(ErrorCode::InvalidName, error.to_string()))?;
+        self.check_topic(operation, exchange, &dotted).map_err(|mut error| {
+            let pattern = Pattern::escape(dotted.as_str());
+            error.message = format!(
+                "the key {key:?} reaches topic subscribers only under a permission for \
+                 ^{pattern}$: {}",
+                error.message
             );
-        }
-        let check = |form: &String| self.check_stored_key(Operation::Publish, exchange, form);
-        let is_evaded = |_: &ErrorBody| forms.controls.iter().any(|form| check(form).is_ok());
-        Ok(check(&forms.dotted).err().filter(is_evaded))
+            error
+        })
     }
 }
 
@@ -95,18 +67,15 @@ mod tests {
     use crate::auth::{Access, User};
 
     #[test]
-    fn a_slash_evades_only_a_pattern_that_does_not_permit_it_by_name() {
+    fn a_key_reaches_subscribers_only_if_its_dotted_form_is_permitted() {
         let exchange = ExchangeName::new("amq.topic").unwrap();
-        for (write, key, is_evaded) in [
-            (r"(?!cmd\.).*", "cmd/valve", true),
-            (r"(?!cmd\.).*", "state/valve", false),
-            (r"(?!cmd\.|tmp/).*", "cmd/valve", true),
-            (r"state\.[^.]+", "state.a/b", true),
-            (r"(?!cmd\.)[\w./]+", "cmd/valve", true),
-            (r"sensor/.*|\w+\.\w+", "sensor/a/b", false),
-            (r"state/.*", "state/valve", false),
-            (r"[^/]+/state", "valve/state", false),
-            (r"[\w/]+", "state/valve", false),
+        for (write, key, missing) in [
+            (r"(?!cmd\.).*", "cmd/valve", Some(r"^cmd\.valve$")),
+            (r"(?!cmd\.).*", "state/valve", None),
+            (r"(?!site\.cmd\.)site[./].*", "site/cmd/valve", Some(r"^site\.cmd\.valve$")),
+            (r"(?!site\.cmd\.)site[./].*", "site/state/valve", None),
+            (r"state\.[^.]+", "state.a/b", Some(r"^state\.a\.b$")),
+            (r"state/.*", "state/valve", Some(r"^state\.valve$")),
         ] {
             let host = VirtualHost::default();
             let permission = TopicPermission {
@@ -122,8 +91,11 @@ mod tests {
             let access = Access::new(Some(Arc::new(user)), host);
             let key = RoutingKey::new(key).unwrap();
             access.rights().check_topic(Operation::Publish, &exchange, &key).unwrap();
-            let refusal = access.rights().evaded_refusal(&exchange, &key, false).unwrap();
-            assert_eq!(refusal.is_some(), is_evaded, "{write} {key}");
+            let checked = access.rights().may_reach_subscribers(&exchange, &key);
+            match missing {
+                Some(pattern) => assert!(checked.unwrap_err().message.contains(pattern), "{key}"),
+                None => checked.unwrap(),
+            }
         }
     }
 }

@@ -80,8 +80,10 @@ async fn follow(
     state: &watch::Sender<State>,
 ) -> String {
     while let Some(service) = user.service() {
-        service.write_permissions_expired().await;
-        state.send_modify(|_same_user| {});
+        tokio::select! {
+            () = service.write_permissions_expired() => state.send_modify(|_same_user| {}),
+            reason = service.ended() => return reason,
+        }
     }
     while let Some(before) = user.outside_login() {
         let rechecked = tokio::select! {

@@ -13,7 +13,7 @@ mod replica_choice;
 mod shared;
 
 use std::ops::{Range, RangeInclusive};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 pub use ack_order::AwaitedPublish;
 use bellwether_protocol::client::{RequeueCause, Settlement};
@@ -33,6 +33,7 @@ use tracing::debug;
 use super::retry::{self, REQUEST_TIMEOUT};
 use super::state::SubscriptionState;
 use super::{Relay, SubscribeOptions, Taken};
+use crate::auth::DeliveryGate;
 
 /// Handle to a subscription. Dropping the last clone detaches it in the background, once the
 /// settles already made are committed or after 30 s. Its unsettled messages are then requeued.
@@ -50,6 +51,7 @@ struct Owner {
     finished: CancellationToken,
     /// Allows one pull at a time, because a second would end the first.
     pulling: tokio::sync::Mutex<()>,
+    gate: OnceLock<DeliveryGate>,
 }
 
 impl Relay {
@@ -75,7 +77,8 @@ impl Relay {
         let (closing, finished) = (CancellationToken::new(), CancellationToken::new());
         let finish = finished.clone().drop_guard();
         tokio::spawn(driver::run(Arc::clone(&shared), closing.clone(), finish));
-        let owner = Owner { shared, closing, finished, pulling: tokio::sync::Mutex::default() };
+        let pulling = tokio::sync::Mutex::default();
+        let owner = Owner { shared, closing, finished, pulling, gate: OnceLock::new() };
         let attached = owner.shared.wait(|state| match state.has_ever_attached() {
             true => Some(Ok(())),
             false => state.ended().cloned().map(Err),
@@ -87,10 +90,26 @@ impl Relay {
 
 impl Subscription {
     /// Takes up to `max_messages` messages of the next run, which lets the leader send more.
-    /// Returns `None` during a failover; `wake` is called when it is over.
+    /// Returns `None` during a failover or while its gate is closed; `wake` is called afterwards.
     #[must_use]
     pub fn take(&self, max_messages: u32) -> Option<Taken> {
-        self.owner.shared.take(max_messages)
+        self.is_admitted().then(|| self.owner.shared.take(max_messages))?
+    }
+
+    /// Takes the next run whatever its gate says, for a caller that only requeues it.
+    #[must_use]
+    pub fn take_to_requeue(&self) -> Option<Taken> {
+        self.owner.shared.take(u32::MAX)
+    }
+
+    #[must_use]
+    pub fn gate(&self) -> Option<&DeliveryGate> {
+        self.owner.gate.get()
+    }
+
+    /// Lets `gate` hold its messages back. It keeps the first gate.
+    pub fn set_gate(&self, gate: DeliveryGate) {
+        self.owner.gate.get_or_init(|| gate);
     }
 
     /// Like [`Subscription::take`], for messages that were delivered in one of `epochs`. It also
@@ -98,7 +117,7 @@ impl Subscription {
     /// Also returns the link's id for the first message.
     #[must_use]
     pub fn take_for_link(&self, max: u32, epochs: &RangeInclusive<Epoch>) -> Option<(Taken, u64)> {
-        self.shared().take_for_link(max, epochs)
+        self.is_admitted().then(|| self.shared().take_for_link(max, epochs))?
     }
 
     /// For a reader of a stream, how far it has received.
@@ -259,6 +278,10 @@ impl Subscription {
         if let Err(error) = requeued.unwrap_or_else(|_| Err(retry::no_leader())) {
             debug!(queue.id = %shared.queue, reason = %error.message, "requeue not confirmed");
         }
+    }
+
+    fn is_admitted(&self) -> bool {
+        self.owner.gate.get().is_none_or(|gate| gate.admits(|| self.has_messages()))
     }
 
     pub(super) fn shared(&self) -> &Shared {

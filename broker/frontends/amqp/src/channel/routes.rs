@@ -129,7 +129,6 @@ impl Routes {
         let is_uncertain = lookup_failed || may_be_unwritten || names_session;
         let route = route(client, permit, exchange, key, targets);
         let address = Arc::new(Address { mandatory, route, by_headers, is_uncertain });
-        // A later subscriber turns such a permit into a refusal.
         if found.is_ok() && !permit.spares_subscribers() {
             self.addresses.insert(payload[..].into(), Arc::clone(&address));
         }
@@ -151,9 +150,8 @@ fn route(
     permit: AddressPermit,
     exchange: ExchangeName,
     routing_key: RoutingKey,
-    mut targets: Targets,
+    targets: Targets,
 ) -> Arc<Route> {
-    permit.restrict(&mut targets.queues);
     let run_limit = client.service.catalog.run_limit(&targets);
     let deduplicating = client.deduplicating(&targets.queues);
     Arc::new(Route {
@@ -198,13 +196,15 @@ impl Address {
         Arc::new(Address { route: Arc::clone(&self.route), by_headers: true, ..*self })
     }
 
-    /// The route of one message, which may depend on its headers and on its CC and BCC keys.
+    /// The route of one message, which may depend on its headers, on its CC and BCC keys, and on
+    /// whether it may reach topic subscribers.
     pub fn route_message(
         &self,
         message: &Imported,
         client: &mut Client,
     ) -> Result<Arc<Route>, Exception> {
-        if !self.by_headers && message.extra_keys.is_empty() {
+        let has_one_route = !self.by_headers && !self.route.permit.spares_subscribers();
+        if has_one_route && message.extra_keys.is_empty() {
             return Ok(Arc::clone(&self.route));
         }
         if self.by_headers && message.hides_routing_headers() {
@@ -221,10 +221,12 @@ impl Address {
         }
         let headers = message.headers.as_ref();
         let targets = client.service.catalog.route_keys(&client.host, exchange, &keys, headers);
-        let targets = targets.map_err(|error| match error.code {
+        let mut targets = targets.map_err(|error| match error.code {
             ErrorCode::NoSuchExchange => not_found("exchange", exchange.as_str(), &client.host),
             _ => exception(error),
         })?;
+        let queues = &mut targets.queues;
+        client.admission.restrict(permit, (exchange, &keys), [headers], queues).map_err(refused)?;
         Ok(route(client, permit, exchange.clone(), routing_key.clone(), targets))
     }
 }

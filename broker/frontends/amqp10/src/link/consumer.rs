@@ -259,7 +259,7 @@ impl Consumer {
     /// Also requeues the messages behind them, which would overtake them otherwise (G5).
     fn requeue_unsent(&mut self, mut unsent: Range<u64>) {
         self.unacked.end = self.unacked.end.min(unsent.start);
-        while let Some(Taken { first_id, run }) = self.source.relayed.take(u32::MAX) {
+        while let Some(Taken { first_id, run }) = self.source.relayed.take_to_requeue() {
             unsent.end = first_id + u64::from(run.messages.count());
         }
         self.source.relayed.settle_as((Settlement::Return, RequeueCause::Unsent), &[unsent]);

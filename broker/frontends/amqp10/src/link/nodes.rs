@@ -221,6 +221,9 @@ async fn open_temporary_source(
     match subscribed.await {
         Ok(mut source) => {
             source.reads.binding = binding;
+            if let Some(gate) = source.relayed.gate() {
+                gate.set_check(source.reads.clone().into_check());
+            }
             Ok(Opened { node: Node::Source(source), temporary: Some(name) })
         }
         Err(error) => {

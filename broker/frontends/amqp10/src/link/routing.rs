@@ -173,7 +173,11 @@ async fn route_keys(
     client.prepare_to_retain(&exchange, headers.as_ref()).await?;
     let mut targets =
         catalog.route_keys(&client.host, &exchange, &keys, headers.as_ref()).map_err(exception)?;
-    permit.restrict(&mut targets.queues);
+    let queues = &mut targets.queues;
+    client
+        .admission
+        .restrict(permit, (&exchange, &keys), [headers.as_ref()], queues)
+        .map_err(refused)?;
     let run_limit = catalog.run_limit(&targets);
     Ok(Arc::new(Route {
         exchange,

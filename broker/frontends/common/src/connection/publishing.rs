@@ -145,8 +145,10 @@ impl Connection {
             return Ok(Some(Arc::clone(route)));
         }
         let permit = self.client.admission.cached_address(exchange, key).map_err(refused)?;
-        let Ok((route, is_reusable)) = look_up(&self.client, permit, exchange, key, headers) else {
-            return Ok(None);
+        let (route, is_reusable) = match look_up(&self.client, permit, exchange, key, headers) {
+            Ok(found) => found,
+            Err(error) if error.code == ErrorCode::AccessRefused => return Err(exception(error)),
+            Err(_) => return Ok(None),
         };
         self.publishing.last_route = is_reusable.then(|| (version, Arc::clone(&route)));
         Ok(Some(route))
@@ -348,7 +350,8 @@ fn look_up(
             (catalog.route_keys(host, exchange, std::slice::from_ref(key), headers)?, false)
         }
     };
-    permit.restrict(&mut targets.queues);
+    let address = (exchange, std::slice::from_ref(key));
+    client.admission.restrict(permit, address, [headers], &mut targets.queues)?;
     let run_limit = catalog.run_limit(&targets);
     let route = Route {
         exchange: exchange.clone(),

@@ -13,7 +13,7 @@ impl Connection {
     pub(super) fn deliver(&mut self) -> Result<(), Error> {
         self.sys.write(&self.log, self.encoder, &mut self.transport);
         while !self.transport.is_output_full()
-            && let Some(next) = self.session.next(self.receive_max)
+            && let Some(next) = self.next_outgoing()
         {
             match next {
                 Outgoing::Release(id) => {
@@ -29,6 +29,31 @@ impl Connection {
             }
         }
         Ok(())
+    }
+
+    fn next_outgoing(&mut self) -> Option<Outgoing> {
+        if !self.permissions.has_login_service() || self.passes_gate() {
+            self.session.next(self.receive_max)
+        } else {
+            self.session.next_release()
+        }
+    }
+
+    fn passes_gate(&mut self) -> bool {
+        if self.permissions.has_new_filters() {
+            if !self.session.has_waiting() {
+                return false;
+            }
+            let admission = &self.transport.client.admission;
+            let client_id = admission.rights().service().and_then(|it| it.client_id());
+            let queues = self.log.session_queues(client_id.unwrap_or_default());
+            let check = self.permissions.read_check(queues);
+            match &self.gate {
+                Some(gate) => gate.set_check(check),
+                None => self.gate = admission.delivery_gate(|| check, &self.wake_transport),
+            }
+        }
+        self.gate.as_ref().is_none_or(|gate| gate.admits(|| self.session.has_waiting()))
     }
 
     /// A skipped message counts as delivered (MQTT-3.1.2-25). The client may have a QoS 2 resend

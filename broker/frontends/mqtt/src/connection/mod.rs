@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use bellwether_cluster::auth::DeliveryGate;
 use bellwether_cluster::stats::ShedOffer;
 use bellwether_mqtt::message::Importer;
 use bellwether_mqtt::{Connect, Encoder, Error, Reason, Version};
@@ -58,6 +59,8 @@ pub(super) struct Connection {
     session: Arc<Session>,
     wake: Arc<Notify>,
     permissions: Permissions,
+    /// Set from the first message on, if a login service decides for the user.
+    gate: Option<DeliveryGate>,
     importer: Importer,
     requests: Requests,
     answers: Answers,
@@ -99,6 +102,7 @@ impl Connection {
             wake: joined.wake,
             importer: Importer::for_client(connect, &joined.permissions.user_name()),
             permissions: joined.permissions,
+            gate: None,
             requests: Requests::new(connect),
             answers: Answers::new(&joined.received),
             operation: None,

@@ -195,13 +195,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         route: Result<(AddressPermit, CachedRoute), ErrorBody>,
     ) {
         let sent_bytes = publish.messages.len();
-        let route = route.and_then(|(permit, route)| {
-            let route = subscribers::restrict(&self.service.catalog, &self.host, permit, route)?;
+        let route = route.and_then(|(permit, mut route)| {
             match self.publisher.is_importer(publish.producer) {
                 true => self.admission.imported_block(&publish.messages)?,
                 false => self.admission.block(&mut publish.messages)?,
             };
-            Ok(route)
+            if permit.spares_subscribers()
+                && let CachedRoute::To(targets) | CachedRoute::InRuns(targets, _) = &mut route
+            {
+                let all = (&publish, 0..publish.messages.count());
+                subscribers::restrict(&self.admission, permit, all, Arc::make_mut(targets))?;
+            }
+            Ok((permit, route))
         });
         let removed_bytes = sent_bytes - publish.messages.len();
         let producer = publish.producer;
@@ -212,7 +217,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     /// With header routing, each message is routed separately.
-    fn pass_to_publisher(&mut self, mut publish: Publish, route: Result<CachedRoute, ErrorBody>) {
+    fn pass_to_publisher(
+        &mut self,
+        mut publish: Publish,
+        route: Result<(AddressPermit, CachedRoute), ErrorBody>,
+    ) {
+        let sparing =
+            route.as_ref().ok().map(|(permit, _)| *permit).filter(|it| it.spares_subscribers());
+        let route = route.map(|(_, route)| route);
         let traced = traced(&self.service, &publish);
         let now = Instant::now();
         let (counts, messages) = (&mut self.publishing.exchange_counts, publish.messages.count());
@@ -259,6 +271,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     let producer = name.as_ref().map(|name| (name, *first));
                     let mut runs =
                         catalog.route_each(host, exchange, routing_key, messages, producer)?;
+                    if let Some(permit) = sparing {
+                        let mut end = 0;
+                        for (count, to) in &mut runs {
+                            end += *count;
+                            let run = (publish, end - *count..end);
+                            subscribers::restrict(&self.admission, permit, run, to)?;
+                        }
+                    }
                     for (_, to) in
                         runs.iter_mut().filter(|(_, to)| publish.mandatory && !to.queues.is_empty())
                     {

@@ -1,9 +1,9 @@
 //! Native publishes that reach MQTT and STOMP topic subscribers. A topic log delivers at once, so
 //! the subscribers' copy of a scheduled message waits in the delay queue of `amq.topic` (G15).
 
-use std::sync::Arc;
+use std::ops::Range;
 
-use bellwether_admission::AddressPermit;
+use bellwether_admission::{AddressPermit, Admission};
 use bellwether_cluster::metadata::Catalog;
 use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -25,23 +25,17 @@ pub(super) fn may_reach(catalog: &Catalog, host: &VirtualHost, route: &CachedRou
     }
 }
 
-/// The part of a route that `permit` covers.
+/// Reduces the queues of a frame's `messages` to those that `permit` covers.
 pub(super) fn restrict(
-    catalog: &Catalog,
-    host: &VirtualHost,
+    admission: &Admission,
     permit: AddressPermit,
-    mut route: CachedRoute,
-) -> Result<CachedRoute, ErrorBody> {
-    if !permit.spares_subscribers() || !may_reach(catalog, host, &route) {
-        return Ok(route);
-    }
-    let (CachedRoute::To(targets) | CachedRoute::InRuns(targets, _)) = &mut route else {
-        let text = "this key may reach topic subscribers, for whom it is not permitted; write it \
-                    with dots instead of slashes";
-        return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
-    };
-    permit.restrict(&mut Arc::make_mut(targets).queues);
-    Ok(route)
+    (publish, messages): (&Publish, Range<u32>),
+    targets: &mut Targets,
+) -> Result<(), ErrorBody> {
+    let address = (&publish.exchange, std::slice::from_ref(&publish.routing_key));
+    let messages = publish.messages.iter().skip(messages.start as usize).take(messages.len());
+    let headers = messages.map(|message| message.headers);
+    Ok(admission.restrict(permit, address, headers, &mut targets.queues)?)
 }
 
 /// Whether any of the messages would reach no queue and no subscriber, and is not to be retained.

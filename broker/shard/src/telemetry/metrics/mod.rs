@@ -375,6 +375,9 @@ metrics! {
          bound queue refused.";
     Counter access_refused "bellwether_access_refused_total"
         "Requests, publishes and consumers refused for lack of a permission.";
+    Counter topic_withheld "bellwether_topic_withheld_messages_total"
+        "Messages that reached their queues but no topic subscriber, because the publisher may not \
+         use the dotted form of a routing key with slashes.";
     Gauge producers "bellwether_producers" "Attached producers.";
     Gauge producers_withheld "bellwether_producers_withheld"
         "Producers notified that their credit is withheld because of memory pressure.";
