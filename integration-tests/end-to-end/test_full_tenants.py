@@ -209,6 +209,31 @@ class OneBroker(FullTenantTest):
         self.assertEqual(confirms[0::2], [True] * 3 + [False] * 5)
         self.assertEqual(confirms[1::2], [True] * 8)
 
+    def test_a_rejecting_cap_repeats_its_answers_to_a_resend(self):
+        self.cli("operator-policy", "set", "cap", ".*", "--max-length=1", "--overflow=reject-publish")
+        with self.device("full") as device:
+            device.subscribe("alarm")
+
+        def send(number):
+            self.cli("publish", "--exchange=amq.topic", "--key=alarm", "--producer=p", f"--next={number}", "on")
+
+        for _ in range(2):
+            send(1)
+            with self.assertRaisesRegex(AssertionError, "length limit"):
+                send(2)
+        rows = self.expect(200, self.http.get(f"/api/bellwether/sessions/{self.tenant}"))["items"]
+        self.assertEqual([it["pending"] for it in rows], [1])
+
+    def test_an_offline_session_keeps_a_transient_message_but_no_mqtt_one_of_qos_0(self):
+        with self.device("pump") as device:
+            device.subscribe("commands")
+        with self.device("sender") as sender:
+            sender.publish("commands", "dropped", 0)
+            self.assertTrue(sender.publish("commands", "first", 1))
+        self.assertTrue(is_confirmed(self.main, "amq.topic", "commands", b"second", delivery_mode=1))
+        with self.device("pump") as device:
+            self.assertEqual([device.receive().payload for _ in range(2)], [b"first", b"second"])
+
     def test_large_leftovers_of_mixed_batches_count_in_full(self):
         self.limit("vhost", "max-bytes", 1 << 30)
         batches = 10

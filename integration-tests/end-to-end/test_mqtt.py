@@ -49,6 +49,18 @@ class ThreeBrokers(ClusterTest):
             script = script.replace(f"-p {number} ", address)
         self.assertEqual(run("sh", "-ec", script), output)
 
+    def test_a_clean_member_gets_qos_1_and_leaves_its_messages_to_the_others(self) -> None:
+        shared = "$share/billing/invoices"
+        stopping = self.client("stopping")
+        stopping.subscribe(shared, 2)
+        self.assertEqual(stopping.last_reason, 1)
+        self.assertTrue(self.client("shop").publish("invoices", "unfinished", 2))
+        staying = self.client("staying", persistent=True)
+        staying.subscribe(shared, 2)
+        self.assertEqual(staying.last_reason, 2)
+        stopping.close()
+        self.assertEqual(staying.receive().payload, b"unfinished")
+
     def test_a_client_id_confines_publishes_subscriptions_and_wills(self) -> None:
         self.cluster.add_user("device", PASSWORD)
         self.restrict("device", r"^devices\.{client_id}\.")

@@ -84,6 +84,32 @@ class Messaging(StompTest):
         subscribe(client, "/topic/kept", **durable).publish("/topic/kept", b"c")
         self.assertEqual(client.receive().body, b"c")
 
+    def test_a_durable_subscription_outlives_its_connection_by_default(self):
+        for destination in ("/topic/default", "/exchange/amq.direct/default"):
+            subscribe(self.connect(), destination, durable="true").call("DISCONNECT", {})
+            self.send(destination, "a")
+            self.assertEqual(subscribe(self.connect(3), destination, durable="true").receive().body, b"a")
+
+    def test_a_durable_subscription_expires_by_its_header_a_policy_or_after_a_week(self):
+        def expiry(queue):
+            return self.cluster.cli("queue", "describe", queue, "--json").replace(" ", "")
+
+        week, month = 7 * 86_400_000, 30 * 86_400_000
+        subscribe(self.connect(), "/topic/a", durable="true", x_queue_name="expiring-default")
+        subscribe(self.connect(), "/topic/a", durable="true", x_queue_name="expiring-own", x_expires=week)
+        self.assertIn(f'"expires_ms":{week}', expiry("expiring-default"))
+        policy = {"pattern": "^expiring-", "definition": {"expires": month}}
+        self.expect(201, self.http.put("/api/policies/%2F/month", policy))
+        eventually("the policy applies", lambda: f'"expires_ms":{month}' in expiry("expiring-default"))
+        self.assertIn(f'"expires_ms":{week}', expiry("expiring-own"))
+
+    def test_a_durable_subscription_accepts_an_existing_queue_as_it_is(self):
+        self.declare("imported", {"x-max-length": 5})
+        client = subscribe(self.connect(), "/topic/imported", durable="true", x_queue_name="imported")
+        self.send("/topic/imported", "a")
+        self.assertEqual(client.receive().body, b"a")
+        self.assertNotIn("x-expires", self.expect(200, self.http.get("/api/queues/%2F/imported"))["arguments"])
+
     def test_an_auto_delete_queue_ends_with_its_subscriber(self):
         client = subscribe(self.connect(), "/queue/brief", auto_delete="true")
         self.send("/queue/brief", "a")
@@ -167,15 +193,18 @@ class Messaging(StompTest):
         with self.refused("NOT_FOUND"):
             client.receive()
 
-    def test_a_topic_subscriber_that_never_acks_is_closed_alone(self):
+    def test_a_topic_subscriber_that_lags_holds_up_nobody_and_gets_everything(self):
         slow, other = self.connect(), subscribe(self.connect(), "/topic/flood")
-        for name in range(40):
-            subscribe(slow, "/topic/flood", id=name, ack="client", prefetch_count=1)
-        for body in (b"small", bytes(2 << 20), b"after"):
-            other.publish("/topic/flood", body)
-            self.assertEqual(len(other.receive().body), len(body))
-        with self.refused("too slow"):
-            take(slow, 41)
+        subscribe(slow, "/topic/flood", ack="client", prefetch_count=1)
+        # That is more than the 64 MiB that may wait in memory.
+        numbers = range(80)
+        for number in numbers:
+            other.publish("/topic/flood", bytes([number]) + bytes(1 << 20))
+            self.assertEqual(other.receive().body[0], number)
+        for number in numbers:
+            message = slow.receive()
+            self.assertEqual(message.body[0], number)
+            slow.send("ACK", {"id": message.headers["ack"]})
 
     def test_a_bad_frame_closes_only_its_connection(self):
         bystander = subscribe(self.connect(), "/topic/calm")

@@ -27,11 +27,12 @@ pub mod test_support;
 mod tests;
 pub mod users;
 
-pub use cache::effective::declared_options;
+pub use cache::effective::{DEFAULT_EXPIRES_ARGUMENT, declared_options};
 pub use cache::event_exchange::EVENT_ADDRESS;
 pub use cache::exchange_types::{declared_type, routing_type};
 pub use cache::routing::KeyCheck;
-pub use cache::topic_logs::{DroppedPositions, TopicSubscribers, is_dropped_copy};
+pub use cache::session_caps::{DroppedPositions, is_dropped_copy};
+pub use cache::topic_logs::TopicSubscribers;
 pub use cache::{Catalog, CatalogConfig};
 pub use declare::Declarations;
 pub use declare::bindings::check_key as check_binding_key;

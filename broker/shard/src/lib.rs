@@ -2,6 +2,7 @@
 //! not talk to the coordinator, so the simulator can run it unchanged.
 
 pub mod cluster_time;
+pub mod full_sessions;
 pub mod names;
 pub mod publish;
 pub mod retry_floors;

@@ -72,6 +72,7 @@ fn environment(process: &Process, cluster: &Cluster, store: StoreId) -> Environm
         dead_letters,
         relays,
         links: Some(Arc::new(DefinedLinks(cluster.catalog()))),
+        sessions: Some(Arc::new(cluster.catalog())),
         leases: cluster.leases.clone(),
         metrics: process.metrics.clone(),
         traces: cluster.traces.clone(),

@@ -6,6 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crate::amqp::Endpoint;
 
 const SESSION_EXPIRY_INTERVAL: u8 = 0x11;
+const RECEIVE_MAXIMUM: u8 = 0x21;
 
 /// The contents of a CONNECT, apart from the login.
 #[derive(Clone, Debug, Default)]
@@ -39,6 +40,14 @@ impl Connect {
         self.v5 = true;
         self.properties.put_u8(SESSION_EXPIRY_INTERVAL);
         self.properties.put_u32(session_expiry_seconds);
+        self
+    }
+
+    /// Limits the unacknowledged deliveries of an MQTT 5 client.
+    #[must_use]
+    pub fn with_window(mut self, deliveries: u16) -> Connect {
+        self.properties.put_u8(RECEIVE_MAXIMUM);
+        self.properties.put_u16(deliveries);
         self
     }
 

@@ -30,6 +30,8 @@ pub struct Sender {
     pub cannot_wait: bool,
     /// The messages are mandatory, so a delay queue keeps those that have no route when they are due.
     pub is_mandatory: bool,
+    /// A topic log refuses the messages that meet a full MQTT session, and reports which they are.
+    pub is_refusable: bool,
 }
 
 /// The kinds of publishers.
@@ -80,6 +82,16 @@ impl Sender {
         })
     }
 
+    /// `sender` with [`Sender::is_refusable`].
+    #[must_use]
+    pub fn refusable(sender: Option<Arc<Sender>>) -> Arc<Sender> {
+        let anonymous = || Sender { role: Role::Delayed, ..Sender::default() };
+        Arc::new(Sender {
+            is_refusable: true,
+            ..sender.map_or_else(anonymous, Arc::unwrap_or_clone)
+        })
+    }
+
     /// Whether the connection may have received the messages' ids, so that they are no resends.
     #[must_use]
     pub fn is_retrying(&self) -> bool {
@@ -94,5 +106,5 @@ impl Sender {
     }
 }
 
-wire_struct!(Sender { role, user, held, settled; is_link_from_elsewhere, wants_duplicates, may_overshoot, delays_acks, cannot_wait, is_mandatory });
+wire_struct!(Sender { role, user, held, settled; is_link_from_elsewhere, wants_duplicates, may_overshoot, delays_acks, cannot_wait, is_mandatory, is_refusable });
 wire_enum!(Role "sender role" { Client = 0, NativeClient = 1, Delayed = 2, Restore = 3 });

@@ -76,6 +76,11 @@ impl<M> Buffer<M> {
         }
     }
 
+    /// Whether it would deliver a new message at once.
+    pub fn is_waiting(&self) -> bool {
+        self.ready.is_empty() && self.delivered.len() < self.prefetch
+    }
+
     /// The messages that wait for their delivery.
     pub fn ready(&self) -> usize {
         self.ready.len()

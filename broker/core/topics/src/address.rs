@@ -8,6 +8,13 @@
 //! ```text
 //! body = | postcard: version = 1, exchange, topic?, extra keys | the message's body |
 //! ```
+//!
+//! Under an operator's `reject-publish`, the leader wraps messages to store its decision with them.
+//! An *admitted* message is confirmed, so no session drops it at its cap:
+//!
+//! ```text
+//! body = | postcard: version = 2, exchange, address?, is admitted | the message's body |
+//! ```
 
 use std::sync::Arc;
 
@@ -19,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use crate::Content;
 
 const VERSION: u8 = 1;
+const DECIDED_VERSION: u8 = 2;
 
 /// Approximate memory of a key beyond its text.
 const KEY_BYTES: usize = 32;
@@ -36,10 +44,7 @@ impl Address {
     /// The exchange and the body of a message's wrapped copy.
     #[must_use]
     pub fn wrap(&self, exchange: &ExchangeName, body: &[u8]) -> (ExchangeName, Bytes) {
-        let prefix = (VERSION, exchange.as_str(), self);
-        let mut wrapped = postcard::to_io(&prefix, Vec::new()).expect("a vector takes any bytes");
-        wrapped.extend_from_slice(body);
-        (ExchangeName::new(topic_log::QUEUE).expect("the name is valid"), wrapped.into())
+        wrap(&(VERSION, exchange.as_str(), self), body)
     }
 
     /// Its approximate memory. A message and the list of retained messages each copy the topic.
@@ -68,18 +73,51 @@ impl Content {
         self.address.as_ref()?.topic.as_deref()
     }
 
+    /// The exchange and the body of the copy that has the leader's decision.
+    #[must_use]
+    pub fn wrap_decided(&self, is_admitted: bool) -> (ExchangeName, Bytes) {
+        let address = self.address.as_deref();
+        wrap(&(DECIDED_VERSION, self.exchange.as_str(), address, is_admitted), &self.body)
+    }
+
     /// The message that a wrapped copy stands for. Any other message is unchanged.
     #[must_use]
-    pub fn unwrapped(mut self) -> Content {
+    pub fn unwrapped(self) -> Content {
+        self.with_decision().0
+    }
+
+    /// Like [`Content::unwrapped`]. Also returns whether the leader has admitted the message.
+    pub(crate) fn with_decision(mut self) -> (Content, bool) {
         if self.exchange.as_str() == topic_log::QUEUE
-            && let Ok((prefix, body)) = postcard::take_from_bytes::<(u8, &str, Address)>(&self.body)
-            && let (VERSION, exchange, address) = prefix
+            && let Some((prefix, body)) = take_prefix(&self.body)
+            && let (exchange, address, is_admitted) = prefix
             && let Ok(exchange) = ExchangeName::new(exchange)
         {
             self.body = self.body.slice_ref(body);
             self.exchange = exchange;
-            self.address = Some(Arc::new(address));
+            self.address = address.map(Arc::new);
+            return (self, is_admitted);
         }
-        self
+        (self, false)
+    }
+}
+
+/// The exchange, the address, and whether the message is admitted.
+type Prefix<'a> = (&'a str, Option<Address>, bool);
+
+fn wrap(prefix: &impl Serialize, body: &[u8]) -> (ExchangeName, Bytes) {
+    let mut wrapped = postcard::to_io(prefix, Vec::new()).expect("a vector takes any bytes");
+    wrapped.extend_from_slice(body);
+    (ExchangeName::new(topic_log::QUEUE).expect("the name is valid"), wrapped.into())
+}
+
+fn take_prefix(wrapped: &[u8]) -> Option<(Prefix<'_>, &[u8])> {
+    match wrapped {
+        [VERSION, rest @ ..] => {
+            let ((exchange, address), body) = postcard::take_from_bytes(rest).ok()?;
+            Some(((exchange, Some(address), false), body))
+        }
+        [DECIDED_VERSION, rest @ ..] => postcard::take_from_bytes(rest).ok(),
+        _ => None,
     }
 }

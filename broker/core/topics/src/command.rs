@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::snapshot::loader_headers;
 use crate::{
-    Content, Filter, Limits, MessageId, NameHash, OfflineSessions, Part, Place, Quota,
-    RetainHandling, Subscription, Unreleased,
+    Allowance, Content, Filter, Kept, Limits, MessageId, NameHash, OfflineSessions, Part, Place,
+    Quota, RetainHandling, Subscription, Unreleased,
 };
 
 const VERSION: u8 = 1;
@@ -98,6 +98,10 @@ pub enum Command {
     /// The sender has read records that the log lacks, although no election has recorded a loss.
     /// It follows a `UseRules3`.
     ReportLoss,
+    /// Switches to [`crate::Rules::V4`], after a `UseRules3`.
+    UseRules4,
+    /// Replaces the allowance, after a `UseRules4`.
+    SetAllowance(Allowance),
 }
 
 /// What a connection does with its session.
@@ -125,6 +129,8 @@ pub enum Step {
     Renumber(u64, u16),
     /// The client has released the stale packet ids of the sequence numbers below this one.
     ClearIds(u64),
+    /// Adds these deliveries to a lagging clean session's backlog, after a `UseRules4`.
+    Keep(Vec<Kept>),
 }
 
 /// A client's request for a session.
@@ -200,6 +206,8 @@ pub struct Record {
     /// The log time, which is the same for every reader.
     pub time_ms: u64,
     pub content: Content,
+    /// The leader has confirmed the message under `reject-publish`, so it may exceed a session's cap.
+    pub is_admitted: bool,
 }
 
 pub(crate) struct Batch {
@@ -232,6 +240,13 @@ impl DelayedWill {
 }
 
 impl Record {
+    /// The record of a message as the stream stores it, which may be a wrapped copy.
+    #[must_use]
+    pub fn new(offset: u64, time_ms: u64, stored: Content) -> Record {
+        let (content, is_admitted) = stored.with_decision();
+        Record { offset, time_ms, content, is_admitted }
+    }
+
     /// The records of a delivery from the stream.
     pub fn of(run: DeliveredRun) -> impl Iterator<Item = Record> {
         let messages = run.messages.iter().zip(run.messages.properties());
@@ -244,7 +259,7 @@ impl Record {
                 body: message.body,
                 address: None,
             };
-            Record { offset, time_ms: run.time_ms, content: content.unwrapped() }
+            Record::new(offset, run.time_ms, content)
         })
     }
 

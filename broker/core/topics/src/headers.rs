@@ -7,7 +7,8 @@ use bellwether_protocol::hidden_headers;
 /// publisher's permission was checked for that key.
 pub const TOPIC: &str = "x-mqtt-topic";
 
-/// The QoS, as an integer. Without it, a transient AMQP message has QoS 0, and any other QoS 1.
+/// The QoS, as an integer. Without it, an MQTT client's transient message has QoS 0, and any other
+/// QoS 1. Before the fourth rules, every transient message has QoS 0.
 pub const QOS: &str = "x-mqtt-publish-qos";
 
 /// `true` if the message replaces its topic's retained message.

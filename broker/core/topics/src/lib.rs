@@ -39,7 +39,9 @@
 //! A published message is matched against a tree of filters. For a persistent session or a shared
 //! subscription, a delivery at QoS 1 or 2 gets a sequence number in the session's *backlog*. The
 //! backlog is part of the state, and holds the delivery until its [`Step::Acknowledge`]. A resumed
-//! session's inbox is filled from it. Every other delivery exists only in an inbox.
+//! session's inbox is filled from it. Every other delivery exists only in an inbox, until a clean
+//! session lags. Its inbox then passes the places of further messages to the backlog with
+//! [`Step::Keep`].
 //!
 //! A lost connection's will is published after its delay, or when its session ends. Subscribers get
 //! the will at once. It also stays in the state until [`Command::WillForwarded`] records that the
@@ -105,7 +107,10 @@
 //! | `machine/subscriptions.rs`, `filter_tree.rs` | Subscriptions, shared ones, and matching |
 //! | `machine/deliveries.rs` | A message from its publish to its acknowledgement |
 //! | `message.rs`, `store/`, `retained.rs` | Messages, their holders, and retained topics |
-//! | `address.rs` | Long topics, and the keys of `CC` and `BCC` |
+//! | `entries.rs`, `store/summaries.rs`, `table/` | Waiting messages in a few bytes each |
+//! | `inbox/kept.rs`, `machine/eviction/expendable.rs` | Lagging clean sessions; what gives way first |
+//! | `address.rs` | Long topics, the keys of `CC` and `BCC`, and the mark of an admitted message |
+//! | `machine/room.rs` | What the leader asks about full sessions |
 //! | `machine/will_progress.rs`, `machine/offline.rs` | The queues that have a will; removal by age |
 //! | `inbox/`, `machine/refill.rs` | One connection's unsent messages, packet ids and handshakes |
 //! | `unreleased.rs` | Telling a resent QoS 2 publish from a new one |
@@ -124,6 +129,7 @@
 mod address;
 mod basis;
 mod command;
+mod entries;
 pub mod export;
 mod filter_tree;
 pub mod headers;
@@ -139,6 +145,7 @@ mod snapshot;
 mod sparkplug;
 mod store;
 mod subscription;
+mod table;
 #[cfg(test)]
 mod tests;
 mod unreleased;
@@ -150,10 +157,11 @@ pub use command::{
     Answer, Command, CommandWriter, Connect, ConnectionId, DelayedWill, LogError, NodeId, Record,
     Resumed, Step, Will, forced_epoch_of,
 };
-pub use inbox::{Delivery, End, Event, ITEM_BYTES, Inbox, Item, Outgoing};
+pub use inbox::{Delivery, End, Event, ITEM_BYTES, Inbox, Item, Kept, Outgoing, STALLED_MS_MAX};
 pub use limits::Limits;
 pub use machine::{
-    Count, Effect, ForeignSession, Machine, OfflineSessions, PIN_MS, SessionInfo, Shortage, Totals,
+    Allowance, Count, Effect, ForeignSession, Machine, OfflineSessions, PIN_MS, Recipient, Room,
+    SessionInfo, Shortage, Totals,
 };
 pub use message::{Content, Message};
 pub use quota::{Ceilings, Load, Quota, Sharing};

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bellwether_protocol::amqp_properties::{ENVELOPE, Envelope, Property, PropertyList};
 use bellwether_protocol::headers::{HeaderValue, Headers, find_header};
+use bellwether_protocol::hidden_headers::is_from_mqtt_client;
 use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::topic_log::SESSION_QUEUE_PREFIX;
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::store::Origin;
 use crate::{Address, NameHash, headers};
 
 /// Approximate memory of a message beyond its key, headers and body.
@@ -38,11 +40,16 @@ pub struct Message {
     pub content: Content,
     pub topic: String,
     pub qos: u8,
+    /// Whether another protocol's publisher has marked it as transient. Unlike an MQTT publisher's
+    /// QoS 0, that does not keep a session from storing it.
+    pub is_transient: bool,
     pub retain: bool,
     /// The log time at which it expires.
     pub expires_ms: Option<u64>,
     /// A cache for a protocol's encoding of it.
     pub encoded: OnceLock<Bytes>,
+    /// Set if a lagging session may keep its place instead of this copy.
+    pub(crate) origin: Option<Origin>,
     charge: Option<Charge>,
 }
 
@@ -142,15 +149,25 @@ impl Message {
     pub fn new(content: Content, now_ms: u64) -> Message {
         let key = content.routing_key.as_str();
         let topic = content.named_topic().unwrap_or_else(|| key.replace('.', "/"));
-        let qos = match content.header(headers::QOS) {
-            Some(HeaderValue::UInt(qos @ 0..=2)) => qos as u8,
-            Some(HeaderValue::Int(qos @ 0..=2)) => qos as u8,
-            _ if content.is_transient() => 0,
-            _ => 1,
+        let (qos, is_transient) = match content.header(headers::QOS) {
+            Some(HeaderValue::UInt(qos @ 0..=2)) => (qos as u8, false),
+            Some(HeaderValue::Int(qos @ 0..=2)) => (qos as u8, false),
+            _ if content.is_transient() => (0, !is_from_mqtt_client(content.headers.as_ref())),
+            _ => (1, false),
         };
         let retain = content.header(headers::RETAIN) == Some(HeaderValue::Bool(true));
         let expires_ms = content.properties.ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
-        Message { content, topic, qos, retain, expires_ms, encoded: OnceLock::new(), charge: None }
+        Message {
+            content,
+            topic,
+            qos,
+            is_transient,
+            retain,
+            expires_ms,
+            encoded: OnceLock::new(),
+            origin: None,
+            charge: None,
+        }
     }
 
     /// A saved message.

@@ -10,14 +10,18 @@ pub enum Rules {
     /// The rules of release 0.1.4, from the first [`crate::Command::UseDisk`] on. The state holds
     /// positions in the log.
     V2,
-    /// Today's rules, from [`crate::Command::UseRules3`] on. They have a simpler eviction policy
+    /// The rules of release 0.1.5, from [`crate::Command::UseRules3`] on. They have a simpler eviction policy
     /// and quotas, protect a session from every connect of another user, and ignore copied MQTT
     /// headers.
     V3,
+    /// Today's rules, from [`crate::Command::UseRules4`] on. A waiting message counts 24 bytes of
+    /// memory, and backlogs also hold *expendable* entries: those of lagging clean sessions, and
+    /// transient AMQP messages.
+    V4,
 }
 
 impl Rules {
-    pub(crate) const ALL: [Rules; 3] = [Rules::V1, Rules::V2, Rules::V3];
+    pub(crate) const ALL: [Rules; 4] = [Rules::V1, Rules::V2, Rules::V3, Rules::V4];
 
     /// The first byte of a snapshot.
     pub(crate) const fn snapshot_version(self) -> u8 {
@@ -25,6 +29,7 @@ impl Rules {
             Rules::V1 => 1,
             Rules::V2 => 2,
             Rules::V3 => 3,
+            Rules::V4 => 4,
         }
     }
 }

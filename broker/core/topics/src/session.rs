@@ -5,8 +5,9 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::inbox::{PACKET_IDS, packet_id, shrink_if_empty};
-use crate::limits::Size;
+use crate::entries::Entries;
+use crate::inbox::{PACKET_IDS, packet_id};
+use crate::limits::{Limits, Size};
 use crate::store::{MessageId, Published, Store};
 use crate::{ConnectionId, DelayedWill, Filter, Ids, NodeId, Scan, Subscription, Unreleased, Will};
 
@@ -14,6 +15,9 @@ use crate::{ConnectionId, DelayedWill, Filter, Ids, NodeId, Scan, Subscription, 
 const SESSION_BYTES: usize = 600;
 pub(crate) const ENTRY_BYTES: u64 = 64;
 pub(crate) const PACKET_ID_BYTES: u64 = 8;
+
+/// What an entry counts from [`crate::Rules::V4`] on.
+pub(crate) const PACKED_ENTRY_BYTES: u64 = 6;
 
 /// Approximate memory of an entry's shared filter, without its text.
 const GROUP_BYTES: usize = 32;
@@ -33,7 +37,7 @@ pub(crate) struct Session {
     pub user: String,
     pub connection: Option<(NodeId, ConnectionId)>,
     /// Whether the backlog holds all its deliveries of QoS 1 and 2. Otherwise it holds only those
-    /// of shared subscriptions, which another member can take over.
+    /// of shared subscriptions, which another member can take over, and the places that it keeps.
     pub is_persistent: bool,
     pub expiry_s: u32,
     pub disconnected_ms: u64,
@@ -47,12 +51,15 @@ pub(crate) struct Session {
     pub resend_hashes: BTreeMap<u16, u32>,
     pub backlog: Backlog,
     pub dropped: u64,
+    /// The offset of the last new message that it has missed since this node loaded it.
+    #[serde(skip)]
+    pub last_drop: Option<u64>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Backlog {
     /// In the order of their sequence numbers. Each holds its message in the store.
-    pub entries: VecDeque<Entry>,
+    pub entries: Entries,
     pub next_seq: u64,
     /// An earlier connection may have sent the entries below this sequence number.
     pub sent_below: u64,
@@ -61,8 +68,21 @@ pub(crate) struct Backlog {
     /// The size of the messages.
     #[serde(skip)]
     pub bytes: u64,
+    /// The entries that give way to other messages.
+    #[serde(skip)]
+    pub expendable: Tally,
+    /// [`Entries::extra_bytes`] as the index has counted it.
+    #[serde(skip)]
+    pub extra_bytes: u64,
     #[serde(skip)]
     pub extension: BacklogExtension,
+}
+
+/// Some entries of a backlog, and the size of their messages.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Tally {
+    pub messages: u64,
+    pub bytes: u64,
 }
 
 /// The fields of a backlog that a snapshot stores separately, because its first version lacks them.
@@ -87,12 +107,15 @@ pub(crate) struct Entry {
     pub terms: Terms,
     /// The client has sent PUBREC, so it must never get the message again.
     pub is_received: bool,
+    /// See `machine/eviction/expendable.rs`.
+    #[serde(skip)]
+    pub is_expendable: bool,
     /// The shared subscription that chose this session.
     pub group: Option<Box<Filter>>,
 }
 
 /// How a message is delivered to one session.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Terms {
     pub qos: u8,
     pub retain: bool,
@@ -193,18 +216,47 @@ impl Backlog {
         self.entries.front().map_or(self.next_seq, |entry| entry.seq)
     }
 
-    pub fn position(&self, seq: u64) -> Option<usize> {
-        // Most acknowledgements come in order.
-        if self.entries.front()?.seq == seq {
-            return Some(0);
-        }
-        self.entries.binary_search_by_key(&seq, |entry| entry.seq).ok()
+    /// The entries that are not expendable.
+    pub fn firm(&self) -> Tally {
+        let messages = self.entries.len() as u64 - self.expendable.messages;
+        Tally { messages, bytes: self.bytes - self.expendable.bytes }
     }
 
-    /// Counts the message of an entry that is being added.
-    pub fn hold(&mut self, store: &mut Store, published: &Published) {
-        store.hold(published);
+    /// Whether it takes no further message, even if its expendable entries give way.
+    pub fn is_full(&self, limits: &Limits) -> bool {
+        let Tally { messages, bytes } = self.firm();
+        limits.is_session_full(messages as usize, bytes)
+    }
+
+    /// Adds an entry, and holds its message.
+    pub fn add(&mut self, store: &mut Store, entry: Entry, published: &Published) {
+        store.hold_as(published, entry.is_expendable);
         self.bytes += published.bytes();
+        if entry.is_expendable {
+            self.expendable.messages += 1;
+            self.expendable.bytes += published.bytes();
+        }
+        self.entries.insert(entry);
+    }
+
+    /// Releases the message of an entry that was removed.
+    pub fn release(&mut self, store: &mut Store, entry: &Entry) -> Published {
+        let is_expendable = entry.is_expendable;
+        let published = store.release_as(entry.message, is_expendable);
+        self.bytes -= published.bytes();
+        if is_expendable {
+            self.expendable.messages -= 1;
+            self.expendable.bytes -= published.bytes();
+        }
+        Published { is_expendable, ..published }
+    }
+
+    /// Removes the entries of a saved backlog, which hold nothing here yet.
+    pub fn take_saved(&mut self) -> impl Iterator<Item = Entry> + use<> {
+        self.bytes = 0;
+        self.extra_bytes = 0;
+        self.expendable = Tally::default();
+        self.entries.drain()
     }
 
     /// Schedules a search for a message that expires, or may be reassigned, at `expires_ms`.
@@ -216,45 +268,26 @@ impl Backlog {
         }
     }
 
-    /// Removes the entries that `leaves` selects. The caller releases their messages.
-    pub fn extract(&mut self, leaves: impl FnMut(&Entry) -> bool) -> VecDeque<Entry> {
-        let (removed, kept) = std::mem::take(&mut self.entries).into_iter().partition(leaves);
-        self.entries = kept;
-        removed
-    }
-
-    pub fn entries_from(&self, seq: u64) -> impl Iterator<Item = &Entry> {
-        self.entries.range(self.entries.partition_point(|entry| entry.seq < seq)..)
-    }
-
     pub fn packet_id(&self, seq: u64) -> u16 {
         self.extension.packet_ids.get(&seq).copied().unwrap_or_else(|| packet_id(seq))
     }
 
-    /// Its size. A shared message counts whole.
+    /// The weight of its firm entries. A shared message counts whole.
     pub fn weight(&self) -> Size {
-        Size { memory: ENTRY_BYTES * self.entries.len() as u64, disk: self.bytes }
+        let Tally { messages, bytes } = self.firm();
+        Size { memory: ENTRY_BYTES * messages, disk: bytes }
     }
 
     /// Removes the oldest entry, or else the newest, unless its QoS 2 handshake may have begun.
     pub fn pop_droppable(&mut self) -> Option<Entry> {
-        self.shrink();
-        if self.entries.front()?.may_move(self.sent_below) {
-            return self.entries.pop_front();
+        let oldest = self.entries.front()?;
+        if oldest.may_move(self.sent_below) {
+            return self.entries.remove(oldest.seq);
         }
         let lacks_packet_id = self.entries.len() as u64 > PACKET_IDS;
-        self.entries.back().filter(|newest| lacks_packet_id || newest.may_move(self.sent_below))?;
-        self.entries.pop_back()
-    }
-
-    /// Frees the memory of a backlog that has become much shorter.
-    pub fn shrink(&mut self) {
-        const CAPACITY_KEPT: usize = 64;
-        let length = self.entries.len();
-        if self.entries.capacity() > CAPACITY_KEPT.max(3 * length) {
-            self.entries.shrink_to(length + length / 2);
-        }
-        shrink_if_empty(&mut self.entries);
+        let newest = self.entries.back();
+        let newest = newest.filter(|it| lacks_packet_id || it.may_move(self.sent_below))?;
+        self.entries.remove(newest.seq)
     }
 }
 
@@ -264,7 +297,7 @@ impl Entry {
         self.terms.qos < 2 || self.seq >= sent_below
     }
 
-    /// Its memory without the message.
+    /// Its memory without the message, before [`crate::Rules::V4`].
     pub fn bytes(&self) -> u64 {
         Entry::bytes_with(self.group.as_deref(), self.terms.ids.as_slice())
     }

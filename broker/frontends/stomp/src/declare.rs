@@ -55,7 +55,13 @@ pub(super) fn plan(
             generated_name(QUEUE_PREFIX)
         }
     };
-    options.auto_delete.get_or_insert(true);
+    let is_kept = options.durable == Some(true) && options.exclusive != Some(true);
+    // A broker of 0.1.8 would refuse to resume the subscription with such a queue.
+    if is_kept && client.service.catalog.is_finalized() {
+        durable::add_default_expiry(&mut options);
+    } else {
+        options.auto_delete.get_or_insert(true);
+    }
     let name = queue_name(&name)?;
     Ok((Plan::Queue(name.clone(), Some(options)), Reads { queue: Some(name), binding }))
 }
@@ -77,7 +83,11 @@ pub(super) async fn for_subscription(
     if client.find_exchange(exchange).await?.is_none() {
         return Err(not_found("exchange", exchange.as_str(), &client.host));
     }
-    declare(client, name, options).await?;
+    match options.auto_delete {
+        // Such a durable subscription takes its queue as it is, whichever defaults declared it.
+        None => if_missing(client, name, options).await?,
+        Some(_) => declare(client, name, options).await?,
+    }
     let bind = Method::QueueBind {
         queue: name.to_string(),
         exchange: exchange.to_string(),

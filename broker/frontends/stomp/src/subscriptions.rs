@@ -28,8 +28,10 @@ use bellwether_frontends_common::topology::Client;
 const FEEDS: Slot = 0;
 /// The topic messages that may wait for a connection's acks: four of the largest.
 const BUFFERED_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// The same limit while the outbox memory pool is full.
+/// While the outbox memory pool is full, a connection with more is closed.
 const BUFFERED_BYTES_LOW_MEMORY: u64 = 1024 * 1024;
+/// Beyond this, topic messages wait in the topic log unless a subscription could send one at once.
+const READ_AHEAD_BYTES: u64 = 256 * 1024;
 /// The memory of a buffered message, beside its headers and body.
 const MESSAGE_OVERHEAD_BYTES: usize = 512;
 /// How often consumer timeouts and the reachability of leaders are checked.
@@ -199,10 +201,15 @@ impl Subscriptions {
             let Some(&slot) = later.or(self.ready.first()) else { break };
             self.cursor = slot;
             let to = (self.style, slot);
+            let was_limited = self.buffered.bytes() > READ_AHEAD_BYTES;
             let had_messages = match slot {
                 FEEDS => self.take_from_feeds(&connection.client),
                 _ => self.update(slot, |one| one.deliver(to, connection)).unwrap_or(Ok(false))?,
             };
+            // A delivery or an expiry may have made space for the next topic message.
+            if slot != FEEDS && was_limited {
+                self.ready.insert(FEEDS);
+            }
             if !had_messages {
                 self.ready.remove(&slot);
             }
@@ -258,7 +265,13 @@ impl Subscriptions {
 
     fn take_from_feeds(&mut self, client: &Client) -> bool {
         let Subscriptions { feeds, by_slot, ready, buffered, .. } = self;
-        buffered.bytes() <= BUFFERED_BYTES_MAX
+        let has_space = buffered.bytes() <= READ_AHEAD_BYTES || {
+            let mut buffers = by_slot.values_mut().filter_map(|one| one.buffer());
+            buffered.bytes() <= BUFFERED_BYTES_MAX
+                && !client.service.metrics.memory.is_full(Pool::Outboxes)
+                && buffers.any(|buffer| buffer.is_waiting())
+        };
+        has_space
             && feeds.take(|slot, message| {
                 let Some(buffer) = by_slot.get_mut(&slot).and_then(|one| one.buffer()) else {
                     return;
@@ -275,9 +288,7 @@ impl Subscriptions {
     fn check_buffered(&mut self, client: &Client) -> Result<(), Exception> {
         let metrics = &client.service.metrics;
         let is_low = metrics.memory.is_full(Pool::Outboxes);
-        if self.buffered.bytes()
-            <= if is_low { BUFFERED_BYTES_LOW_MEMORY } else { BUFFERED_BYTES_MAX }
-        {
+        if !is_low || self.buffered.bytes() <= BUFFERED_BYTES_LOW_MEMORY {
             return Ok(());
         }
         let buffers = self.by_slot.values_mut().filter_map(|one| one.buffer());

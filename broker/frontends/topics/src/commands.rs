@@ -112,6 +112,11 @@ impl Commands {
         state.next_answer < state.writer.next_number()
     }
 
+    /// The size of the commands that wait for their append.
+    pub fn waiting_bytes(&self) -> u64 {
+        self.state.lock().writer.bytes()
+    }
+
     pub fn is_closed(&self) -> bool {
         self.state.lock().is_closed
     }

@@ -21,14 +21,14 @@ use tokio::sync::{Semaphore, watch};
 
 use super::barriers::Propagation;
 use super::commands::Commands;
-use super::drops::Drops;
 use super::feed::Feed;
+use super::full_sessions::FullSessions;
 use super::ledger::Account;
 use super::mailboxes::Mailboxes;
 use super::pacer::Activity;
 use super::quota::Offer;
 use super::steward::{self, Snapshots};
-use super::{Slot, TopicLog, limits, reader, refill, unavailable};
+use super::{Slot, TopicLog, lagging, limits, reader, refill, unavailable};
 use bellwether_frontends_common::Service;
 use bellwether_frontends_common::outbound::{Message, Route};
 
@@ -46,7 +46,7 @@ pub(super) struct Hub {
     pub commands: Commands,
     pub mailboxes: Mailboxes,
     pub feed: Feed,
-    pub drops: Drops,
+    pub full_sessions: FullSessions,
     pub propagation: tokio::sync::Mutex<Propagation>,
     pub snapshots: Mutex<Snapshots>,
     /// Whether the log grows faster than this hub delivers.
@@ -96,7 +96,7 @@ impl Hub {
             queue,
             node,
             feed: Feed::default(),
-            drops: Drops::default(),
+            full_sessions: FullSessions::default(),
             propagation: tokio::sync::Mutex::default(),
             snapshots: Mutex::default(),
             behind: watch::Sender::new(false),
@@ -138,6 +138,7 @@ impl Hub {
             tokio::select! {
                 failed = steward::run(self) => failed,
                 failed = self.watch_progress() => failed,
+                never = lagging::watch(self) => Ok(never),
             }
         };
         let append = |batch: &Content| {
@@ -181,6 +182,10 @@ impl Hub {
 
     pub fn machine(&self) -> RwLockReadGuard<'_, Machine> {
         self.machine.read()
+    }
+
+    pub fn machine_within(&self, wait: Duration) -> Option<RwLockReadGuard<'_, Machine>> {
+        self.machine.try_read_for(wait)
     }
 
     pub fn machine_mut(&self) -> RwLockWriteGuard<'_, Machine> {

@@ -15,10 +15,10 @@ mod compaction;
 mod contents;
 mod delayed_wills;
 mod discards;
-mod drop_record;
-mod drops;
 mod feed;
+mod full_sessions;
 mod hub;
+mod lagging;
 mod ledger;
 mod limits;
 mod load;
@@ -43,13 +43,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bellwether_cluster::metadata::{DroppedPositions, TopicSubscribers};
+use bellwether_cluster::metadata::TopicSubscribers;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_protocol::names::{RoutingKey, VirtualHost};
 use bellwether_shard::publish::{LeaderLookup, Leadership};
 use bellwether_shard::shard::input::QueuePublish;
-use bellwether_topics::Totals;
+use bellwether_topics::{Content, Totals};
 use bytes::Bytes;
 pub use commands::Commit;
 use discards::Discards;
@@ -60,6 +60,7 @@ pub use log::TopicLog;
 use parking_lot::Mutex;
 pub use session::{FilterChange, Session};
 pub use takeover::Claimant;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -91,6 +92,8 @@ struct Hubs {
     subscriptions_version: AtomicU64,
     /// Lets one of a wave of first clients create the log.
     creating: tokio::sync::Mutex<()>,
+    /// A shard may call from a thread of its own.
+    runtime: Handle,
     stop: CancellationToken,
 }
 
@@ -103,6 +106,7 @@ impl Topics {
             slots: Mutex::default(),
             subscriptions_version: AtomicU64::new(0),
             creating: tokio::sync::Mutex::default(),
+            runtime: Handle::current(),
             stop: stop.clone(),
         });
         hubs.service.catalog.set_topic_subscribers(Arc::<Hubs>::downgrade(&hubs));
@@ -254,14 +258,20 @@ impl TopicSubscribers for Hubs {
         log.is_some_and(|log| log.hub.machine().has_session(client_id))
     }
 
-    fn watch_for_drops(self: Arc<Self>, publish: &mut QueuePublish, dropped: DroppedPositions) {
+    fn decide(&self, log: QueueId, contents: &[Content], first: Offset) -> Option<Vec<bool>> {
+        let log = self.slots.lock().get(&log)?.borrow().clone()?;
+        full_sessions::decide(&log.hub, contents, first.0)
+    }
+
+    fn check_after_commit(self: Arc<Self>, publish: &mut QueuePublish, is_resend: bool) {
         // A broker that has just started may get a publish before its monitor has found the log.
         if !self.slots.lock().contains_key(&publish.queue) {
+            let _in_runtime = self.runtime.enter();
             self.discover();
         }
-        if let Some(slot) = self.slots.lock().get(&publish.queue) {
-            drops::watch(slot.subscribe(), publish, dropped);
-        }
+        let Some(log) = self.slots.lock().get(&publish.queue).map(Slot::subscribe) else { return };
+        let (runtime, escapes) = (self.runtime.clone(), self.service.catalog.escapes_sparkplug());
+        full_sessions::check::after_commit(log, runtime, publish, is_resend, escapes);
     }
 
     fn is_starting(&self, queue: QueueId) -> bool {

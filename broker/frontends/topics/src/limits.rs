@@ -42,8 +42,10 @@ pub(super) async fn upgrade(hub: &Hub) -> Result<(), ErrorBody> {
     if !uses_disk {
         apply(hub).await?;
         quota::apply(hub).await?;
-    } else if are_third_rules_due(hub) {
-        hub.commands.ask(&Command::UseRules3).await?;
+    } else {
+        for command in due_rules(hub) {
+            hub.commands.ask(&command).await?;
+        }
     }
     Ok(())
 }
@@ -99,9 +101,7 @@ fn due_commands(hub: &Hub) -> Vec<Command> {
     if totals.disk_bytes_max != bytes_max {
         commands.push(Command::UseDisk(bytes_max));
     }
-    if are_third_rules_due(hub) {
-        commands.push(Command::UseRules3);
-    }
+    commands.extend(due_rules(hub));
     if let Some(cap) = catalog.operator_cap(hub.queue) {
         // A session must hold one message to deliver it.
         let capped = |own: u64, cap: Option<u64>| own.min(cap.unwrap_or(u64::MAX).max(1));
@@ -114,8 +114,17 @@ fn due_commands(hub: &Hub) -> Vec<Command> {
     commands
 }
 
-fn are_third_rules_due(hub: &Hub) -> bool {
-    hub.machine().rules() < Rules::V3
+/// The previous release cannot read a log after the command for the fourth rules.
+fn due_rules(hub: &Hub) -> Vec<Command> {
+    let rules = hub.machine().rules();
+    let mut commands = Vec::new();
+    if rules < Rules::V3 {
+        commands.push(Command::UseRules3);
+    }
+    if rules < Rules::V4 && hub.service.catalog.is_finalized() {
+        commands.push(Command::UseRules4);
+    }
+    commands
 }
 
 /// The limits for messages that wait in memory. They have lower defaults than those on disk.

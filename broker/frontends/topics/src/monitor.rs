@@ -11,7 +11,7 @@ use bellwether_shard::telemetry::memory::Pool;
 use tokio::time::sleep;
 
 use super::hub::Hub;
-use super::{Hubs, limits, offline, quota, steward};
+use super::{Hubs, lagging, limits, offline, quota, steward};
 use bellwether_frontends_common::Service;
 
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -83,6 +83,7 @@ fn has_duties(hub: &Hub) -> bool {
         || quota::is_due(hub)
         || offline::is_crowded(hub)
         || limits::are_due(hub)
+        || lagging::is_allowance_due(hub)
 }
 
 impl Conditions {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::stream::{StreamFilter, StreamPosition};
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
-use bellwether_topics::{Command, Count, Effect, ITEM_BYTES, Limits};
+use bellwether_topics::{Command, ConnectionId, Count, Effect, ITEM_BYTES, Limits};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -17,7 +17,7 @@ use super::load::{self, Until};
 use super::mailboxes::Table;
 use super::read_ahead::{ReadAhead, Waiting};
 use super::source::Source;
-use super::{limits, steward};
+use super::{lagging, limits, steward};
 
 /// A turn ends after this time, or after this many bytes of records.
 const TURN_MAX: Duration = Duration::from_millis(10);
@@ -65,6 +65,8 @@ pub(super) async fn run(hub: &Hub, end: u64) -> Result<Infallible, ErrorBody> {
         counts: false,
         events: 0,
         wakes: Vec::new(),
+        copies_max: u64::MAX,
+        keeping: Vec::new(),
         failure: None,
         waiting: None,
         read_ahead: ReadAhead::default(),
@@ -136,6 +138,10 @@ struct Reader<'a> {
     counts: bool,
     events: u64,
     wakes: Vec<Arc<Notify>>,
+    /// The memory above which an inbox keeps places in this turn.
+    copies_max: u64,
+    /// The connections that have kept places in this turn.
+    keeping: Vec<ConnectionId>,
     failure: Option<&'static str>,
     waiting: Option<Waiting>,
     read_ahead: ReadAhead,
@@ -162,10 +168,11 @@ impl Reader<'_> {
         let began = Instant::now();
         let mut bytes = 0;
         let uncapped = limits::without_cap(hub);
-        let is_rejecting = hub.service.catalog.operator_cap(hub.queue).is_some_and(|it| it.rejects);
         let mut machine = hub.machine_mut();
         machine.set_cache_capacity(cache_capacity(hub));
         let table = hub.mailboxes.table();
+        let in_inboxes = machine.unstored_bytes() + ITEM_BYTES * hub.mailboxes.waiting();
+        self.copies_max = lagging::copies_max(hub, in_inboxes, table.len(), uncapped.is_some());
         let has_more = loop {
             let Some(record) = source.next() else { break false };
             if let Some(shortage) = machine.shortage(&record).map_err(failure)? {
@@ -176,25 +183,21 @@ impl Reader<'_> {
             let limits = limits::in_memory(uncapped.unwrap_or(machine.limits()));
             bytes += record.content.bytes();
             hub.set_time(record.time_ms);
-            let watched = is_rejecting.then(|| record.content.clone());
-            let mut has_dropped = false;
-            let mut handle = |effect: Effect| {
-                has_dropped |= matches!(effect, Effect::Count(Count::Dropped));
-                self.handle(effect, &table, &limits);
-            };
+            let mut handle = |effect: Effect| self.handle(effect, &table, &limits);
             machine.apply(record, &mut handle).map_err(failure)?;
-            if let Some(content) = watched {
-                hub.drops.note(&content, has_dropped);
-            }
-            if bytes >= TURN_BYTES_MAX || began.elapsed() >= TURN_MAX {
+            let is_turn_over = bytes >= TURN_BYTES_MAX || began.elapsed() >= TURN_MAX;
+            if is_turn_over || hub.full_sessions.is_leader_waiting() {
                 break true;
             }
         };
-        hub.drops.advance(machine.offset());
-        hub.snapshots.lock().add_bytes(bytes, machine.totals().bytes);
+        hub.full_sessions.advance(machine.offset());
+        for id in self.keeping.drain(..) {
+            lagging::submit(hub, id, &table[&id]);
+        }
+        hub.snapshots.lock().add_bytes(bytes, machine.unpacked_bytes());
         let used = || machine.unstored_bytes() + ITEM_BYTES * hub.mailboxes.waiting();
         self.limit_memory(&table, used);
-        self.charge.set(machine.totals().bytes + machine.cached_bytes() + used());
+        self.charge.set(machine.totals().memory() + machine.cached_bytes() + used());
         self.is_delivering = used() > 0;
         // Before the join, the state is one of the past.
         if self.has_joined {
@@ -212,7 +215,15 @@ impl Reader<'_> {
         match effect {
             Effect::Connection(connection, event) => {
                 let Some(mailbox) = table.get(&connection) else { return };
-                let must_wake = hub.mailboxes.update(mailbox, |inbox| inbox.handle(event, limits));
+                let must_wake = hub.mailboxes.update(mailbox, |inbox| {
+                    let had_steps = !inbox.steps.is_empty();
+                    inbox.limit_copies(self.copies_max);
+                    let must_wake = inbox.handle(event, limits);
+                    if !had_steps && !inbox.steps.is_empty() {
+                        self.keeping.push(connection);
+                    }
+                    must_wake
+                });
                 if must_wake {
                     self.wakes.push(Arc::clone(&mailbox.wake));
                 }

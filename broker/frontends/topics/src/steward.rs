@@ -28,7 +28,7 @@ use tracing::debug;
 
 use super::hub::Hub;
 use super::wills::Forwarder;
-use super::{compaction, delayed_wills, limits, no_space, offline, quota, unavailable};
+use super::{compaction, delayed_wills, lagging, limits, no_space, offline, quota, unavailable};
 use bellwether_frontends_common::Service;
 
 /// How often an active hub checks each duty. Wills and expiries can be this much late.
@@ -46,7 +46,8 @@ const SLOW_ROUND: Duration = INTERVAL.saturating_mul(10);
 /// The size of a snapshot's parts. Publishes pass between them.
 pub(super) const PART_BYTES: usize = 512 * 1024;
 
-/// A snapshot is due after this many bytes of records, or after twice the state if that is more.
+/// A snapshot is due after this many bytes of records, or after twice the unpacked state if that
+/// is more.
 const SNAPSHOT_AFTER_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The largest state that gets a snapshot on full disks, where commands have little space.
@@ -125,6 +126,7 @@ pub(super) async fn run(hub: &Arc<Hub>) -> Result<Infallible, ErrorBody> {
         never = repeat(hub, INTERVAL, no_deadline, || write_snapshot(hub)) => Ok(never),
         never = repeat(hub, INTERVAL, next_trim, || compaction::run(hub)) => Ok(never),
         never = repeat(hub, INTERVAL, no_deadline, || limits::apply(hub)) => Ok(never),
+        never = repeat(hub, INTERVAL, no_deadline, || lagging::apply_allowance(hub)) => Ok(never),
         never = repeat(hub, QUOTA_INTERVAL, no_deadline, || quota::apply(hub)) => Ok(never),
         never = repeat(hub, INTERVAL, no_deadline, || restore_feed(hub)) => Ok(never),
         never = repeat(hub, EVICTION_INTERVAL, no_deadline, || evict_dead(hub)) => Ok(never),
@@ -279,10 +281,11 @@ async fn forward_wills(hub: &Hub) -> Infallible {
 }
 
 async fn write_snapshot(hub: &Arc<Hub>) -> Result<(), ErrorBody> {
-    let bytes = hub.machine().totals().bytes;
+    let bytes = hub.machine().totals().memory();
     let fits =
         || bytes <= SNAPSHOT_BYTES_MAX_WHEN_FULL || !hub.service.lacks_space(&hub.host, hub.queue);
-    let is_due = hub.snapshots.lock().is_due(bytes);
+    let unpacked_bytes = hub.machine().unpacked_bytes();
+    let is_due = hub.snapshots.lock().is_due(unpacked_bytes);
     if !is_due {
         return Ok(());
     }

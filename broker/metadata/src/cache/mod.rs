@@ -27,6 +27,7 @@ mod recent_deletes;
 mod recent_updates;
 pub(super) mod refresh;
 pub(super) mod routing;
+pub(super) mod session_caps;
 mod sparkplug;
 pub(super) mod topic_logs;
 pub(super) mod tree;

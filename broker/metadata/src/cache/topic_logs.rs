@@ -1,16 +1,17 @@
 //! Topic logs in the cache. A topic log gets every message of `amq.topic`, so only its subscriptions
 //! tell whether a message that reaches no other queue is unroutable.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bellwether_protocol::delayed_exchange::delay_queue_of;
-use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::hidden_headers::asks_to_retain;
-use bellwether_protocol::ids::{BrokerId, Epoch, QueueId};
+use bellwether_protocol::ids::{BrokerId, Epoch, Offset, QueueId};
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::{EXCHANGE, exchange_name, is_topic_log_id, queue_name};
+use bellwether_shard::full_sessions::Content;
 use bellwether_shard::publish::Leadership;
 use bellwether_shard::shard::input::QueuePublish;
 use bytes::Bytes;
@@ -18,10 +19,6 @@ use futures::future::BoxFuture;
 
 use super::Catalog;
 use super::exchange_types::is_delayed;
-
-/// The ascending indexes of a publish's messages that full sessions have dropped. They are set
-/// before its outcome is reported, unless the broker cannot tell.
-pub type DroppedPositions = Arc<OnceLock<Vec<u64>>>;
 
 /// This broker's view of the MQTT and STOMP subscriptions.
 pub trait TopicSubscribers: Send + Sync {
@@ -39,8 +36,13 @@ pub trait TopicSubscribers: Send + Sync {
         false
     }
 
-    /// Makes a publish to a topic log fail with [`is_dropped_copy`] if a full session drops it.
-    fn watch_for_drops(self: Arc<Self>, _publish: &mut QueuePublish, _dropped: DroppedPositions) {}
+    /// See [`bellwether_shard::full_sessions::SessionPort::decide`].
+    fn decide(&self, _log: QueueId, _contents: &[Content], _first: Offset) -> Option<Vec<bool>> {
+        None
+    }
+
+    /// See [`bellwether_shard::full_sessions::SessionPort::check_after_commit`].
+    fn check_after_commit(self: Arc<Self>, _publish: &mut QueuePublish, _is_resend: bool) {}
 
     /// Changes soon after a subscription was added to any topic log.
     fn version(&self) -> u64;
@@ -54,12 +56,6 @@ pub trait TopicSubscribers: Send + Sync {
     fn await_limits(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
-}
-
-/// Whether a queue's answer says that it has stored a publish, but that a full MQTT session has not.
-#[must_use]
-pub fn is_dropped_copy(queue: QueueId, error: &ErrorBody) -> bool {
-    is_topic_log_id(queue) && error.code == ErrorCode::Rerouted && error.outcome == Outcome::Unknown
 }
 
 impl Catalog {
@@ -134,22 +130,6 @@ impl Catalog {
         subscribers
             .zip(self.topic_log(host))
             .is_some_and(|(it, log)| it.has_session(log, client_id))
-    }
-
-    /// Prepares a client's publish for its way to a leader. Under an operator's `reject-publish`,
-    /// the topic log's confirm waits until the sessions have taken the message.
-    pub fn apply_session_cap(
-        &self,
-        publish: &mut QueuePublish,
-        dropped: Option<&DroppedPositions>,
-    ) {
-        let is_for_subscribers = is_topic_log_id(publish.queue) && !publish.exchange.is_default();
-        if is_for_subscribers
-            && self.operator_cap(publish.queue).is_some_and(|cap| cap.rejects)
-            && let Some(subscribers) = self.shared.topic_subscribers.get().and_then(Weak::upgrade)
-        {
-            subscribers.watch_for_drops(publish, dropped.cloned().unwrap_or_default());
-        }
     }
 
     /// See [`TopicSubscribers::version`].

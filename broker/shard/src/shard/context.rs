@@ -26,6 +26,7 @@ use super::set_aside::SetAside;
 use super::turn::QueueSet;
 use super::waves::Waves;
 use crate::cluster_time::ClusterTime;
+use crate::full_sessions::SessionPort;
 use crate::retry_floors::RetryFloors;
 use crate::routing_gate::RoutingGate;
 use crate::telemetry::log_rate_limit::LogRateLimiter;
@@ -47,6 +48,8 @@ pub struct Environment {
     pub relays: Arc<dyn RelayPort>,
     /// `None` in the simulator, which has no links.
     pub links: Option<Arc<dyn LinkPort>>,
+    /// `None` in the simulator, which has no MQTT sessions.
+    pub sessions: Option<Arc<dyn SessionPort>>,
     pub leases: Arc<Leases>,
     pub metrics: Arc<Metrics>,
     /// The span exporter, if tracing is enabled.

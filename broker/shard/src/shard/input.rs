@@ -360,6 +360,11 @@ impl QueuePublish {
         self.sender.as_ref().is_some_and(|sender| sender.wants_duplicates)
     }
 
+    /// Whether a full MQTT session refuses its messages.
+    pub(crate) fn is_refusable(&self) -> bool {
+        self.sender.as_ref().is_some_and(|sender| sender.is_refusable)
+    }
+
     /// Whether its messages with an empty routing key are commands of a topic log.
     pub(crate) fn may_hold_topic_commands(&self) -> bool {
         is_topic_log_id(self.queue) && self.exchange.is_default()
@@ -371,8 +376,8 @@ pub trait PublishOrigin: Send + Sync {
     /// Reports a batch of outcomes by token. `Ok` means committed.
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>);
 
-    /// Ahead of an outcome, names the messages that were dropped by their keys, if the sender
-    /// asked.
+    /// Ahead of an outcome, names the messages that were dropped by their keys or refused for a
+    /// full MQTT session, if the sender asked.
     fn duplicates(&self, _token: u64, _ranges: Vec<SeqRange>) {}
 }
 
@@ -507,6 +512,8 @@ pub struct ConsumerSettle {
     pub cause: RequeueCause,
     /// Encoded headers to set on requeued or rejected messages.
     pub annotations: Option<Box<bytes::Bytes>>,
+    /// The delay that the consumer has chosen for a requeue.
+    pub retry_after_ms: Option<u64>,
     pub ranges: Vec<OffsetRange>,
     /// The target queue of a move.
     pub to: Option<QueueId>,

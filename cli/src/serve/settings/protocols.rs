@@ -68,20 +68,20 @@ pub struct ProtocolSettings {
     pub mqtt_session_expiry_max: DurationOrOff,
     /// Maximum number of messages that wait for one session
     ///
-    /// While this has its default, a clean session's limit is 100,000, because its messages wait in
-    /// memory. Use the same value on all brokers.
+    /// A clean session also holds as many in memory, or 100,000 while this has its
+    /// default. Use the same value on all brokers.
     #[arg(long, value_name = "N", env = "BELLWETHER_MQTT_SESSION_MESSAGES_MAX", default_value_t = SessionLimits::default().messages_max)]
     pub mqtt_session_messages_max: u64,
     /// Maximum size of the messages that wait for one session
     ///
-    /// While this has its default, a clean session's limit is 64 MiB, because its messages wait in
-    /// memory. Use the same value on all brokers.
+    /// A clean session also holds as much in memory, or 64 MiB while this has its
+    /// default. Use the same value on all brokers.
     #[arg(long, value_name = "SIZE", env = "BELLWETHER_MQTT_SESSION_BYTES_MAX", default_value_t = ByteSize(SessionLimits::default().bytes_max))]
     pub mqtt_session_bytes_max: ByteSize,
     /// Maximum memory of the sessions and retained messages of one virtual host
     ///
-    /// A waiting or retained message takes about 200 bytes of it on every broker. Use the same
-    /// value on all brokers.
+    /// On every broker, a waiting message takes 24 bytes of it and a retained one about 200. Use
+    /// the same value on all brokers.
     #[arg(long, value_name = "SIZE", env = "BELLWETHER_MQTT_STATE_BYTES_MAX", default_value_t = ByteSize(SessionLimits::default().state_bytes_max))]
     pub mqtt_state_bytes_max: ByteSize,
     /// Maximum size of one virtual host's waiting and retained messages; 0 is a quarter of the disk

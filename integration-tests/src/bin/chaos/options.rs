@@ -96,6 +96,9 @@ pub struct Options {
     /// Runs MQTT clients only. The table of gaps then stays at zero
     #[arg(long, conflicts_with_all = ["without_amqp", "without_mqtt", "attach"])]
     pub only_mqtt: bool,
+    /// Adds MQTT subscribers that lag by about 80 MiB, and 4 MiB a second of messages for them
+    #[arg(long, conflicts_with_all = ["without_mqtt", "only", "attach"])]
+    pub lagging_subscribers: bool,
     /// Runs no deduplicating queues
     #[arg(long)]
     pub without_resends: bool,

@@ -118,13 +118,18 @@ async fn execute(
 async fn start_load(
     cluster: &Cluster,
     scenario: &mut Scenario,
-    &Options { rate, size, .. }: &Options,
+    &Options { rate, size, lagging_subscribers, .. }: &Options,
     recorder: Arc<Recorder>,
 ) -> Result<Load> {
     let (reach, endpoints) = (cluster.reach(), cluster.mqtt_endpoints());
     // Each message has four subscribers, so a quarter of the rate gives as many deliveries.
-    let mqtt =
-        MqttSpec { endpoints, per_second: rate.div_ceil(4), bytes: size, seed: scenario.seed };
+    let mqtt = MqttSpec {
+        endpoints,
+        per_second: rate.div_ceil(4),
+        bytes: size,
+        seed: scenario.seed,
+        lagging: lagging_subscribers,
+    };
     if scenario.only_mqtt {
         return Load::start(&reach, recorder, &[], Vec::new()).await?.and_mqtt(&mqtt).await;
     }

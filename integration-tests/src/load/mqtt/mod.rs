@@ -27,6 +27,12 @@ use workload::{PUBLISHERS, Workload};
 /// Longer than any fault, and shorter than most wrong clocks are ahead.
 const SESSION_EXPIRY_SECONDS: u32 = 1_800;
 
+/// The lagging workload publishes 4 MiB a second, which fills a connection's 64 MiB in 16 s.
+const LAGGING_PER_SECOND: u32 = 8;
+const LAGGING_BYTES: usize = 256 * 1024;
+const LAGGING_SUBSCRIBERS: u32 = 3;
+const LAGGING_WINDOW: u16 = 4;
+
 /// The MQTT part of a load. It works with any MQTT 5 broker.
 #[derive(Clone, Debug)]
 pub struct MqttSpec {
@@ -36,6 +42,8 @@ pub struct MqttSpec {
     pub per_second: u32,
     pub bytes: usize,
     pub seed: u64,
+    /// Adds a workload whose clean subscribers fall behind by more than their brokers keep in memory.
+    pub lagging: bool,
 }
 
 impl Load {
@@ -59,9 +67,18 @@ impl MqttSpec {
             seed = seed.wrapping_add(1);
             Client::new(Arc::clone(recorder), self.endpoints.clone(), connect, seed)
         };
+        let mut workloads = Vec::new();
         for qos in [1, 2] {
-            let workload = Arc::new(Workload::new(qos, self.per_second, self.bytes));
-            let subscribers = start_subscribers(&workload, &mut client).await?;
+            let name = format!("mqtt-qos{qos}");
+            let workload = Arc::new(Workload::new(name, qos, self.per_second, self.bytes));
+            workloads.push((start_subscribers(&workload, &mut client).await?, workload));
+        }
+        if self.lagging {
+            let name = "mqtt-lagging".to_owned();
+            let workload = Arc::new(Workload::new(name, 1, LAGGING_PER_SECOND, LAGGING_BYTES));
+            workloads.push((start_lagging_subscribers(&workload, &mut client), workload));
+        }
+        for (subscribers, workload) in workloads {
             let mut publishers = JoinSet::new();
             for number in 0..PUBLISHERS {
                 let client = client(persistent(&workload, "publisher", number));
@@ -99,6 +116,19 @@ async fn start_subscribers(
     let clean = client(Connect::clean(&format!("{}-clean", workload.name)));
     tasks.spawn(Subscriber::new(clean, Arc::clone(workload)).run_clean());
     Ok(tasks)
+}
+
+fn start_lagging_subscribers(
+    workload: &Arc<Workload>,
+    client: &mut impl FnMut(Connect) -> Client,
+) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    for number in 0..LAGGING_SUBSCRIBERS {
+        let connect = Connect::clean(&format!("{}-{number}", workload.name));
+        let client = client(connect.v5(0).with_window(LAGGING_WINDOW));
+        tasks.spawn(Subscriber::new(client, Arc::clone(workload)).lagging().run_clean());
+    }
+    tasks
 }
 
 /// Clients with even numbers speak MQTT 3.1.1, and the others MQTT 5.

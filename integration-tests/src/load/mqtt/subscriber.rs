@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use rand::Rng;
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::client::{Client, REPLY_TIMEOUT};
 use super::workload::Workload;
@@ -18,17 +18,28 @@ use crate::stamp;
 const OFFLINE_MS: [u64; 4] = [0, 0, 100, 1_500];
 /// One packet in this many makes a persistent subscriber drop its socket without an answer.
 const CRASH_INTERVAL: u32 = 500;
+/// In each cycle, a lagging subscriber first takes one message in each pause, and then catches up.
+const LAG_CYCLE: Duration = Duration::from_secs(32);
+const LAG_TIME: Duration = Duration::from_secs(24);
+const LAG_PAUSE: Duration = Duration::from_millis(500);
+/// The reason with which a broker closes a subscriber that is too slow.
+const QUOTA_EXCEEDED: u8 = 0x97;
 
 pub struct Subscriber {
     client: Client,
     workload: Arc<Workload>,
     /// The packet ids of the QoS 2 messages that await a PUBREL.
     unreleased: BTreeSet<u16>,
+    lags: bool,
 }
 
 impl Subscriber {
     pub fn new(client: Client, workload: Arc<Workload>) -> Subscriber {
-        Subscriber { client, workload, unreleased: BTreeSet::new() }
+        Subscriber { client, workload, unreleased: BTreeSet::new(), lags: false }
+    }
+
+    pub fn lagging(self) -> Subscriber {
+        Subscriber { lags: true, ..self }
     }
 
     /// Keeps resuming its session, and never subscribes again.
@@ -66,9 +77,17 @@ impl Subscriber {
         let (mut connection, filter) = (self.client.connect().await?, self.workload.filter());
         timeout(REPLY_TIMEOUT, connection.subscribe(&filter, self.workload.qos)).await??;
         let index = self.workload.history().subscribed(self.client.name(), SubscriberKind::Clean);
+        let subscribed_at = Instant::now();
         loop {
             let packet = timeout(REPLY_TIMEOUT, connection.packet()).await??;
+            if self.lags && packet == (Packet::Disconnect { reason: QUOTA_EXCEEDED }) {
+                self.client.report("mqtt_error", "it was disconnected for lagging".to_owned());
+            }
             self.handle(&mut connection, index, packet)?;
+            let in_cycle_s = subscribed_at.elapsed().as_secs() % LAG_CYCLE.as_secs();
+            if self.lags && in_cycle_s < LAG_TIME.as_secs() {
+                tokio::time::sleep(LAG_PAUSE).await;
+            }
         }
     }
 

@@ -20,8 +20,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    pub fn new(qos: u8, per_second: u32, bytes: usize) -> Workload {
-        let name = format!("mqtt-qos{qos}");
+    pub fn new(name: String, qos: u8, per_second: u32, bytes: usize) -> Workload {
         let history = Mutex::new(Subscriptions::new(&name, qos, PUBLISHERS));
         Workload { name, qos, per_second, bytes, history }
     }

@@ -120,6 +120,7 @@ impl FullBroker {
             retry_floors: Arc::default(),
             routing_gate: Arc::default(),
             links: None,
+            sessions: None,
             peers: Arc::new(SimPeers(Arc::clone(&asked))),
             dead_letters: Arc::new(bellwether_shard::shard::dead_letter_port::NullDeadLetterPort),
             relays: Arc::new(SimRelays(Arc::clone(&asked))),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bellwether_protocol::ids::{BrokerId, Epoch};
 use bellwether_topics::{
     Answer, Command, CommandWriter, ConnectionId, Effect, Inbox, Loader, Machine, NodeId, Part,
+    Rules,
 };
 
 use super::World;
@@ -106,6 +107,9 @@ impl Broker {
             self.writer.push(&Command::UseDisk(u64::MAX));
             if self.machine.uses_disk() {
                 self.writer.push(&Command::UseRules3);
+            }
+            if self.machine.rules() >= Rules::V3 {
+                self.writer.push(&Command::UseRules4);
             }
         }
         if world.fault(10) {

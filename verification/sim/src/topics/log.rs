@@ -37,7 +37,12 @@ impl Log {
     }
 
     pub fn append(&mut self, content: Content) {
-        let record = Record { offset: self.reference.offset(), time_ms: self.now_ms, content };
+        let record = Record {
+            offset: self.reference.offset(),
+            time_ms: self.now_ms,
+            content,
+            is_admitted: false,
+        };
         self.reference.apply(record.clone(), &mut drop).expect("the record is valid");
         self.records.push(record);
         if self.reference.offset().is_multiple_of(COMPARE_INTERVAL) {

@@ -51,7 +51,7 @@ impl Settings {
     }
 
     /// Sets a value that is valid for the option, or removes the option if the value is `null`.
-    pub(crate) fn set(&mut self, key: &'static str, value: impl Into<Value>) {
+    pub fn set(&mut self, key: &'static str, value: impl Into<Value>) {
         match value.into() {
             Value::Null => self.values.remove(key),
             value => self.values.insert(key, value),

@@ -19,6 +19,8 @@ pub enum Event {
     Deliver(Item),
     /// The backlog holds deliveries with these sequence numbers.
     Backlog(Range<u64>),
+    /// The next places that the connection has kept have these sequence numbers in the backlog.
+    Kept(Range<u64>),
     /// A new subscription has further retained messages that no backlog holds.
     Retained(Box<Scan>),
     /// The acknowledgement of this packet id is committed.
@@ -40,6 +42,8 @@ pub struct Item {
     pub(crate) terms: Terms,
     pub(crate) holder: Holder,
     pub(crate) progress: Progress,
+    /// Whether it comes from a place that its clean session has kept.
+    pub(crate) is_kept: bool,
 }
 
 #[derive(Debug)]
@@ -114,7 +118,7 @@ impl Item {
             None if holder == Holder::Nothing => Body::InLog(Box::new(published.clone())),
             None => Body::Stored,
         };
-        Item { id: published.id, body, terms, holder, progress: Progress::Unsent }
+        Item { id: published.id, body, terms, holder, progress: Progress::Unsent, is_kept: false }
     }
 
     pub(crate) fn seq(&self) -> Option<u64> {

@@ -3,6 +3,7 @@
 
 mod id_map;
 mod item;
+mod kept;
 mod packet_ids;
 mod waiting;
 
@@ -12,6 +13,8 @@ use crate::session::Terms;
 use crate::{Limits, Step};
 pub(crate) use item::{Body, Holder, Progress};
 pub use item::{Delivery, End, Event, ITEM_BYTES, Item, Outgoing};
+use kept::Places;
+pub use kept::{Kept, STALLED_MS_MAX};
 pub(crate) use packet_ids::{PACKET_IDS, packet_id};
 use packet_ids::{PacketIds, Stage};
 pub(crate) use waiting::{Slot, Waiting};
@@ -22,6 +25,7 @@ const IDLE_CAPACITY: usize = 8;
 #[derive(Default)]
 pub struct Inbox {
     pub(crate) waiting: Waiting,
+    pub(crate) places: Places,
     ids: PacketIds,
     sent_below: u64,
     /// Whether QoS 0 messages may be dropped.
@@ -40,7 +44,8 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// A full inbox drops QoS 0 messages if it `is_lossy`. Any other overflow ends it.
+    /// A full inbox drops QoS 0 messages if it `is_lossy`, and keeps the places of other messages.
+    /// It ends if that is impossible.
     #[must_use]
     pub fn new(is_lossy: bool) -> Inbox {
         Inbox { is_lossy, ..Inbox::default() }
@@ -55,7 +60,8 @@ impl Inbox {
             Event::Opened { is_persistent } => self.ids.is_persistent = is_persistent,
             Event::Deliver(item) => return self.push(item, limits),
             Event::Backlog(range) => self.waiting.push_back(Slot::Backlog(range)),
-            Event::Retained(_) if self.is_full(limits) => self.end(End::Overflow),
+            Event::Kept(range) => self.places.grant(range),
+            Event::Retained(_) if self.is_overflowing(limits) => self.end(End::Overflow),
             Event::Retained(scan) => self.waiting.push_back(Slot::Retained(scan)),
             Event::Acknowledged(id) => {
                 self.ids.free(id);
@@ -94,6 +100,7 @@ impl Inbox {
         match self.waiting.front() {
             Some(Slot::Item(item)) => !item.is_ready() && (has_window || item.terms.qos == 0),
             Some(Slot::Backlog(_)) => has_window,
+            Some(Slot::Kept(_)) => has_window && self.places.has_granted(),
             Some(Slot::Retained(_)) => true,
             None => false,
         }
@@ -101,7 +108,11 @@ impl Inbox {
 
     /// Finishes a delivery. Returns whether it was in flight.
     pub fn acknowledge(&mut self, id: u16) -> bool {
-        self.ids.acknowledge(id, &mut self.steps)
+        let was_in_flight = self.ids.acknowledge(id, &mut self.steps);
+        if was_in_flight {
+            self.places.note_progress();
+        }
+        was_in_flight
     }
 
     /// Handles PUBREC. Returns whether a QoS 2 delivery may have that packet id.
@@ -111,9 +122,22 @@ impl Inbox {
         let may_be_waiting = match self.waiting.front() {
             Some(Slot::Item(item)) => item.progress != Progress::Unsent,
             Some(Slot::Backlog(_)) => true,
-            Some(Slot::Retained(_)) | None => false,
+            Some(Slot::Kept(_) | Slot::Retained(_)) | None => false,
         };
         self.ids.receive(id, &mut self.steps).unwrap_or(may_be_waiting)
+    }
+
+    /// Lets it keep places before it is full, if it has more than `bytes_max` of memory.
+    pub fn limit_copies(&mut self, bytes_max: u64) {
+        self.places.is_lagging |= self.memory() > bytes_max && self.waiting.len() > 1;
+    }
+
+    /// Ends it if it has acknowledged nothing for [`STALLED_MS_MAX`]. Call this regularly while it
+    /// is one of [`crate::Machine::lagging_connections`].
+    pub fn end_if_stalled(&mut self, now_ms: u64) {
+        if self.places.is_stalled(now_ms) {
+            self.end(End::Overflow);
+        }
     }
 
     /// Frees at least half of its memory. It unloads what can be read again, then drops what may be
@@ -161,15 +185,37 @@ impl Inbox {
         limits.is_session_full(self.waiting.len(), self.waiting.unstored_bytes())
     }
 
+    /// A full inbox that keeps places still needs space for wills and retained messages.
+    fn is_overflowing(&self, limits: &Limits) -> bool {
+        let factor = if self.places.has_kept { 2 } else { 1 };
+        let bytes = self.waiting.unstored_bytes() / factor as u64;
+        limits.is_session_full(self.waiting.len() / factor, bytes)
+    }
+
+    /// Returns whether the item is kept as a place instead of a copy.
+    fn keep(&mut self, item: &Item, limits: &Limits) -> bool {
+        self.places.is_lagging = self.places.is_lagging && !self.waiting.has_caught_up();
+        (self.places.is_lagging || self.is_full(limits))
+            && item.holder == Holder::Nothing
+            && !self.ids.is_persistent
+            && self.places.keep(item, &mut self.steps)
+    }
+
     fn push(&mut self, item: Item, limits: &Limits) -> bool {
         let was_empty = self.waiting.front().is_none();
+        let may_drop = self.is_lossy && item.terms.qos == 0;
+        if !may_drop && self.keep(&item, limits) {
+            self.waiting.push_back(Slot::Kept(1));
+            return false;
+        }
+        let is_full = if may_drop { self.is_full(limits) } else { self.is_overflowing(limits) };
         match item.holder {
             Holder::Backlog { seq, .. } if self.leaves_in_backlog(limits) => {
                 self.waiting.push_back(Slot::Backlog(seq..seq + 1));
             }
-            Holder::Nothing | Holder::RetainedTopic if self.is_full(limits) => {
+            Holder::Nothing | Holder::RetainedTopic if is_full => {
                 self.overflowed += 1;
-                if !self.is_lossy || item.terms.qos > 0 {
+                if !may_drop {
                     self.end(End::Overflow);
                 }
                 return self.ended.is_some();
@@ -245,8 +291,20 @@ impl Inbox {
     #[inline]
     fn send(&mut self, item: Item, packet_id: u16, now_ms: impl Fn() -> u64) -> Option<Delivery> {
         let qos = item.terms.qos;
-        if let Some(seq) = item.seq() {
-            self.sent_below = seq + 1;
+        if item.is_kept && matches!(item.body, Body::Lost) {
+            self.lost += 1;
+            self.end(End::Unavailable);
+            return None;
+        }
+        match item.seq() {
+            // Only a kept place is in a backlog at QoS 0.
+            Some(seq) if qos == 0 => self.steps.push(Step::Acknowledge(seq)),
+            Some(seq) if !item.is_kept => self.sent_below = seq + 1,
+            Some(_) | None => {}
+        }
+        // A STOMP connection takes a message once its client's acks have made space.
+        if !self.is_lossy && qos == 0 {
+            self.places.note_progress();
         }
         if item.progress == Progress::Received {
             self.ids.begin(packet_id, item.seq(), Stage::Released);
@@ -280,7 +338,7 @@ impl Inbox {
 
     fn end(&mut self, end: End) {
         if end == End::Overflow {
-            self.overflowed += self.waiting.outside_backlog();
+            self.overflowed += self.waiting.ending_with_it();
         }
         self.ended.get_or_insert(end);
         self.waiting = Waiting::default();

@@ -13,6 +13,8 @@ pub(crate) enum Slot {
     Item(Item),
     /// The backlog's entries with these sequence numbers.
     Backlog(Range<u64>),
+    /// This many of the places that a clean session has kept.
+    Kept(u64),
     Retained(Box<Scan>),
 }
 
@@ -58,6 +60,10 @@ impl Waiting {
             && last.end == next.start
         {
             last.end = next.end;
+            return;
+        }
+        if let (Slot::Kept(next), Some(Slot::Kept(last))) = (&slot, self.slots.back_mut()) {
+            *last += next;
             return;
         }
         *self.counter(&slot) += slot.bytes();
@@ -112,8 +118,10 @@ impl Waiting {
         for slot in std::mem::take(self).slots {
             self.push_back(match slot {
                 Slot::Item(item) => match item.holder {
-                    Holder::Backlog { seq, .. } => Slot::Backlog(seq..seq + 1),
-                    Holder::RetainedTopic => Slot::Item(Item { body: Body::Stored, ..item }),
+                    Holder::Backlog { seq, .. } if !item.is_kept => Slot::Backlog(seq..seq + 1),
+                    Holder::Backlog { .. } | Holder::RetainedTopic => {
+                        Slot::Item(Item { body: Body::Stored, ..item })
+                    }
                     Holder::Nothing => Slot::Item(item),
                 },
                 other => other,
@@ -133,12 +141,19 @@ impl Waiting {
         dropped
     }
 
-    /// The number of items that no backlog holds.
-    pub fn outside_backlog(&self) -> u64 {
-        self.slots
-            .iter()
-            .filter(|it| matches!(it, Slot::Item(item) if item.seq().is_none()))
-            .count() as u64
+    /// The number of messages that end with the connection.
+    pub fn ending_with_it(&self) -> u64 {
+        let count = |slot: &Slot| match slot {
+            Slot::Item(item) => u64::from(item.is_kept || item.seq().is_none()),
+            Slot::Kept(count) => *count,
+            Slot::Backlog(_) | Slot::Retained(_) => 0,
+        };
+        self.slots.iter().map(count).sum()
+    }
+
+    /// Whether the connection has sent all but its newest kept places.
+    pub fn has_caught_up(&self) -> bool {
+        self.len() <= 1 && matches!(self.front(), Some(Slot::Kept(_)) | None)
     }
 
     fn counter(&mut self, slot: &Slot) -> &mut u64 {
@@ -151,7 +166,7 @@ impl Slot {
     fn bytes(&self) -> u64 {
         match self {
             Slot::Item(item) => item.loaded_bytes(),
-            Slot::Backlog(_) => 0,
+            Slot::Backlog(_) | Slot::Kept(_) => 0,
             Slot::Retained(scan) => scan.bytes(),
         }
     }

@@ -23,6 +23,7 @@ impl Machine {
         // The matches differ between nodes, so the id must not depend on them.
         let id = MessageId(self.state.new_id());
         let mut message = Message::new(content, self.state.now_ms);
+        self.upgrade_transient(&mut message);
         // A will has no place, and is never a copy.
         if message.retain && place.is_some() && self.is_retain_copied(&message) {
             message.retain = false;
@@ -32,7 +33,7 @@ impl Machine {
         if matches.is_empty() && !is_retained {
             return;
         }
-        let published = self.state.store.share(id, message, self.stored_place(place));
+        let published = self.share_new(id, message, place);
         let message = published.message.as_deref().expect("a new message is in memory");
         if is_retained {
             self.retain(&published, message);
@@ -137,14 +138,16 @@ impl Machine {
                 let item = Item::unsent(published, terms, Holder::Nothing);
                 self.effects.push(Effect::Connection(connection, Event::Deliver(item)));
             }
+        } else if published.is_expendable {
+            self.deliver_transient(id, published, terms, group);
         } else if (is_moved || self.quota_takes_entry(id, published))
             && self.admit_entry(id, published)
         {
+            self.give_way_in(id);
             self.add_entry(id, published, terms, group);
         } else {
             // The newest message is dropped, because the client may have begun to receive any other.
-            self.state.session(id).dropped += 1;
-            self.count_drop();
+            self.drop_for(id);
         }
     }
 
@@ -156,24 +159,40 @@ impl Machine {
         terms: Terms,
         group: Option<&Filter>,
     ) {
-        let (session, store) = self.state.session_and_store(id);
-        let backlog = &mut session.backlog;
-        let group = group.cloned().map(Box::new);
-        let seq = backlog.next_seq;
-        let entry =
-            Entry { seq, message: published.id, terms: terms.clone(), is_received: false, group };
-        self.index.entries += 1;
-        self.index.entry_bytes += entry.bytes();
-        backlog.next_seq += 1;
-        backlog.entries.push_back(entry);
-        backlog.hold(store, published);
-        if let Some(connection) = session.connection_at(self.node) {
+        let seq = self.push_entry(id, published, terms.clone(), group);
+        if let Some(connection) = self.state.sessions[&id].connection_at(self.node) {
             let item = Item::unsent(published, terms, self.holder(seq, packet_id(seq)));
             self.effects.push(Effect::Connection(connection, Event::Deliver(item)));
         }
         if published.expires_ms().is_some() {
             self.expect_expiry(id, published.expires_ms());
         }
+    }
+
+    /// Returns the entry's sequence number.
+    pub(super) fn push_entry(
+        &mut self,
+        id: SessionId,
+        published: &Published,
+        terms: Terms,
+        group: Option<&Filter>,
+    ) -> u64 {
+        let (session, store) = self.state.session_and_store(id);
+        let backlog = &mut session.backlog;
+        let seq = backlog.next_seq;
+        let entry = Entry {
+            seq,
+            message: published.id,
+            terms,
+            is_received: false,
+            is_expendable: published.is_expendable,
+            group: group.cloned().map(Box::new),
+        };
+        self.index.note_entry(&entry);
+        backlog.next_seq += 1;
+        backlog.add(store, entry, published);
+        self.index.note_backlog(id, backlog);
+        seq
     }
 
     /// Schedules the search for expired messages, which visits the whole backlog.
@@ -186,27 +205,29 @@ impl Machine {
     /// Removes the expired messages that no connection has sent.
     pub(super) fn expire_backlog(&mut self, id: SessionId) {
         let now_ms = self.state.now_ms;
-        let (session, store) = self.state.session_and_store(id);
-        let backlog = &mut session.backlog;
-        let sent_below = backlog.sent_below;
-        let expired = backlog
-            .extract(|it| it.seq >= sent_below && store.summary(it.message).has_expired(now_ms));
-        let unsent = backlog.entries.iter().filter(|entry| entry.seq >= sent_below);
-        let next_ms = unsent.filter_map(|entry| store.summary(entry.message).expires_ms()).min();
-        self.update(id, |session| session.backlog.expiry_check_ms = None);
-        self.expect_expiry(id, next_ms);
-        for entry in expired {
-            self.release_entry(id, &entry);
+        let backlog = &self.state.sessions[&id].backlog;
+        let mut expired = Vec::new();
+        let mut next_ms: Option<u64> = None;
+        for entry in backlog.entries.iter_from(backlog.sent_below) {
+            match self.state.store.summary(entry.message).expires_ms() {
+                Some(at_ms) if at_ms <= now_ms => expired.push(entry.seq),
+                Some(at_ms) => next_ms = Some(next_ms.map_or(at_ms, |next| next.min(at_ms))),
+                None => {}
+            }
+        }
+        for seq in expired {
+            self.remove_entry(id, seq);
             self.effects.push(Effect::Count(Count::Expired));
         }
+        self.update(id, |session| session.backlog.expiry_check_ms = None);
+        self.expect_expiry(id, next_ms);
     }
 
     /// Passes a disconnected session's shared messages to the members that are connected: unsent
     /// ones now, and those sent at QoS 1 if it stays away. Those that do not fit wait for the next
     /// check of its backlog.
     pub(super) fn reassign(&mut self, id: SessionId) {
-        let entries = self.state.sessions[&id].backlog.entries.iter();
-        let mut groups = self.attended_groups(entries.filter_map(|it| it.group.as_deref()));
+        let mut groups = self.attended_groups(self.state.sessions[&id].backlog.entries.groups());
         let now_ms = self.state.now_ms;
         let session = self.state.session(id);
         // A session that ends now passes on all of them, in their order.
@@ -215,7 +236,7 @@ impl Machine {
         }
         let sent_below = session.backlog.sent_below;
         let stays_away = now_ms >= session.disconnected_ms.saturating_add(REASSIGN_DELAY_MS);
-        for entry in std::mem::take(&mut session.backlog.entries) {
+        for entry in session.backlog.entries.drain() {
             let may_move =
                 if stays_away { entry.may_move(sent_below) } else { entry.seq >= sent_below };
             if may_move
@@ -233,8 +254,9 @@ impl Machine {
                 groups.remove(filter);
                 self.update(id, |session| session.backlog.expect_expiry(Some(now_ms), now_ms));
             }
-            self.state.session(id).backlog.entries.push_back(entry);
+            self.state.session(id).backlog.entries.insert(entry);
         }
+        self.index.note_backlog(id, &mut self.state.session(id).backlog);
     }
 
     /// Schedules the check that passes on the shared messages of a session that stays away.
@@ -242,17 +264,22 @@ impl Machine {
         let session = &self.state.sessions[&id];
         let now_ms = self.state.now_ms;
         let backlog = &session.backlog;
+        if backlog.entries.groups().next().is_none() {
+            return;
+        }
         let movable = backlog.entries.iter().filter(|it| it.may_move(backlog.sent_below));
-        let mut groups = movable.filter_map(|entry| entry.group.as_deref());
+        let mut groups = movable.filter_map(|entry| entry.group);
         let due_ms = session.disconnected_ms.saturating_add(REASSIGN_DELAY_MS);
         // A member that connects schedules no check for a session that has left the group.
-        let has_left = |it| self.state.groups.contains_key(it) && session.position(it).is_err();
+        let has_left =
+            |it: &Filter| self.state.groups.contains_key(it) && session.position(it).is_err();
         let at_ms = if now_ms < due_ms {
             let has_movable = groups.next().is_some();
             has_movable.then_some(due_ms)
         } else {
-            groups.any(has_left).then_some(now_ms + REASSIGN_DELAY_MS)
+            groups.any(|it| has_left(&it)).then_some(now_ms + REASSIGN_DELAY_MS)
         };
+        drop(groups);
         if at_ms.is_some() {
             self.update(id, |session| session.backlog.expect_expiry(at_ms, now_ms));
         }
@@ -262,7 +289,7 @@ impl Machine {
     pub(super) fn discard_backlog(&mut self, id: SessionId) {
         let backlog = &mut self.state.session(id).backlog;
         let sent_below = backlog.sent_below;
-        for entry in std::mem::take(&mut backlog.entries) {
+        for entry in backlog.entries.drain() {
             self.pass_on(id, &entry, sent_below);
         }
     }
@@ -277,13 +304,19 @@ impl Machine {
         }
     }
 
+    /// Returns whether the entry existed.
+    pub(super) fn remove_entry(&mut self, id: SessionId, seq: u64) -> bool {
+        let removed = self.state.session(id).backlog.entries.remove(seq);
+        removed.map(|entry| self.release_entry(id, &entry)).is_some()
+    }
+
     pub(super) fn release_entry(&mut self, id: SessionId, entry: &Entry) -> Published {
-        let published = self.state.store.release(entry.message);
-        let backlog = &mut self.state.session(id).backlog;
-        backlog.bytes -= published.bytes();
+        let (session, store) = self.state.session_and_store(id);
+        let backlog = &mut session.backlog;
+        let published = backlog.release(store, entry);
         backlog.extension.packet_ids.remove(&entry.seq);
-        self.index.entries -= 1;
-        self.index.entry_bytes -= entry.bytes();
+        self.index.forget_entry(entry);
+        self.index.note_backlog(id, backlog);
         published
     }
 }

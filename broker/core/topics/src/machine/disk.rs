@@ -60,14 +60,16 @@ impl Machine {
     /// The messages whose records are below `end`, in the log's order.
     #[must_use]
     pub fn messages_below(&self, end: u64) -> Vec<Published> {
-        let mut found = Vec::new();
-        for (id, summary) in self.state.store.summaries() {
-            if summary.place.is_some_and(|place| place.offset < end) {
-                found.push(Published { id, summary, message: None });
-            }
-        }
+        let below = self.state.store.table().below(end);
+        let mut found: Vec<_> = below.map(|(id, it, _)| Published::new(id, it, None)).collect();
         found.sort_unstable_by_key(Published::place);
         found
+    }
+
+    /// The messages that are in the log now, oldest first. The list stays packed until it is read.
+    pub fn messages_in_log(&self) -> impl Iterator<Item = Published> + Send + Sync + use<> {
+        let all = self.state.store.table().clone().into_all();
+        all.filter(|(_, it, _)| it.place.is_some()).map(|(id, it, _)| Published::new(id, it, None))
     }
 
     pub fn set_cache_capacity(&mut self, bytes: u64) {

@@ -1,18 +1,45 @@
 //! Imports: adding the sessions and retained messages of an export, all or none. A node first
 //! *stages* the export's messages in the log, and then sends its snapshot in parts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bellwether_protocol::headers::Headers;
 
 use super::Machine;
 use crate::limits::Size;
 use crate::retained::RetainedRecord;
-use crate::session::{Entry, Session, SessionId};
-use crate::{Answer, Content, LogError, Message, MessageId, NodeId, Part, Place, Published};
+use crate::session::{Session, SessionId};
+use crate::store::Summaries;
+use crate::{Answer, Content, LogError, Message, MessageId, NodeId, Part, Place, Published, Rules};
 
 /// The messages of an import, by their ids in the export.
-type Copies = BTreeMap<MessageId, Published>;
+#[derive(Default)]
+pub(super) struct Copies {
+    /// The first count of each is its id here.
+    summaries: Summaries,
+    inline: BTreeMap<MessageId, Arc<Message>>,
+}
+
+impl Copies {
+    fn insert(&mut self, saved: MessageId, copy: Published) {
+        self.summaries.insert(saved, copy.summary, [copy.id.0, 0]);
+        self.inline.extend(copy.message.map(|message| (saved, message)));
+    }
+
+    fn find(&self, saved: MessageId) -> Option<Published> {
+        let (summary, [id, _]) = self.summaries.get(saved)?;
+        Some(Published::new(MessageId(id), summary, self.inline.get(&saved).cloned()))
+    }
+
+    fn get(&self, saved: MessageId) -> Published {
+        self.find(saved).expect("every needed message was copied")
+    }
+
+    fn saved_ids(&self) -> impl Iterator<Item = MessageId> {
+        self.summaries.iter().map(|(saved, ..)| saved)
+    }
+}
 
 impl Machine {
     /// What an import of this saved state would add to `target`.
@@ -23,6 +50,10 @@ impl Machine {
         self.keep_missing(target);
         self.state.nodes.clear();
         self.state.wills.clear();
+        // The result must have the size that it will count in the target.
+        if self.uses_disk() && target.rules >= Rules::V4 {
+            self.rules = self.rules.max(Rules::V4);
+        }
         Machine::restore(self.node, &self.snapshot())
     }
 
@@ -53,9 +84,12 @@ impl Machine {
 
     /// Releases a node's staged messages, and returns them.
     pub(super) fn unstage(&mut self, node: NodeId) -> Copies {
-        let Some(node) = self.state.nodes.get_mut(&node) else { return Copies::new() };
-        let staged = std::mem::take(&mut node.staged).into_iter();
-        staged.map(|(saved, id)| (saved, self.state.store.release(id))).collect()
+        let mut copies = Copies::default();
+        let Some(node) = self.state.nodes.get_mut(&node) else { return copies };
+        for (saved, id) in std::mem::take(&mut node.staged) {
+            copies.insert(saved, Published { message: None, ..self.state.store.release(id) });
+        }
+        copies
     }
 
     /// Collects a node's import, and applies all of it with its last part.
@@ -104,26 +138,30 @@ impl Machine {
         let now_ms = self.state.now_ms;
         let saved_ms = saved.state.now_ms;
         let to_local_time = |at_ms: u64| at_ms.saturating_add(now_ms).saturating_sub(saved_ms);
-        let Some(mut copies) = self.copy_messages(&saved, staged, to_local_time) else {
+        let Some(unnumbered) = self.copy_messages(&saved, staged, to_local_time) else {
             return Answer::Invalid;
         };
         let sessions = saved.state.sessions;
-        let message_bytes: u64 = copies.values().map(|copy| copy.size().memory).sum();
-        let session_bytes: u64 = sessions.values().map(|session| total_bytes(session)).sum();
+        let message_bytes: u64 =
+            unnumbered.saved_ids().map(|id| self.memory_of_message(&unnumbered.get(id))).sum();
+        let entry_bytes: u64 =
+            sessions.values().map(|it| self.memory_of_entries(&it.backlog.entries)).sum();
         let record_bytes: u64 = sessions.values().map(|session| session.record_bytes()).sum();
         if !self.admit_import(
-            Size::of_memory(message_bytes + session_bytes),
+            Size::of_memory(message_bytes + entry_bytes + record_bytes),
             record_bytes + saved.retained.usage.total().memory,
         ) {
             return Answer::Full;
         }
-        for copy in copies.values_mut() {
-            copy.id = MessageId(self.state.new_id());
+        let mut copies = Copies::default();
+        for saved in unnumbered.saved_ids() {
+            let id = MessageId(self.state.new_id());
+            copies.insert(saved, Published { id, ..unnumbered.get(saved) });
         }
         for (topic, record) in saved.retained.all() {
-            let copy = &copies[&record.id];
+            let copy = copies.get(record.id);
             let record = RetainedRecord { id: copy.id, ..record };
-            self.retained.insert(&mut self.state.store, topic, record, copy);
+            self.retained.insert(&mut self.state.store, topic, record, &copy);
         }
         let added = (sessions.len() + saved.retained.count()) as u64;
         for mut session in sessions.into_values() {
@@ -147,18 +185,19 @@ impl Machine {
         staged: &Copies,
         to_local_time: impl Fn(u64) -> u64,
     ) -> Option<Copies> {
-        let mut needed: BTreeSet<_> = saved.retained.all().map(|(_, record)| record.id).collect();
-        for session in saved.state.sessions.values() {
-            needed.extend(session.backlog.entries.iter().map(|entry| entry.message));
-        }
-        let mut copies = Copies::new();
-        for id in needed {
+        let retained = saved.retained.all().map(|(_, record)| record.id);
+        let entries = saved.state.sessions.values().flat_map(|it| it.backlog.entries.iter());
+        let mut copies = Copies::default();
+        for id in retained.chain(entries.map(|entry| entry.message)) {
+            if copies.find(id).is_some() {
+                continue;
+            }
             let mut copy = saved.state.store.get(id);
             let expires_ms = copy.expires_ms().map(&to_local_time);
             if let Some(inline) = &copy.message {
                 let content = Some(inline.content.clone()).filter(has_valid_headers)?;
                 copy = self.state.store.share(id, Message::expiring(content, expires_ms), None);
-            } else if let Some(staged) = staged.get(&id) {
+            } else if let Some(staged) = staged.find(id) {
                 copy.summary = staged.summary;
             } else {
                 // Its record was lost before the export.
@@ -181,12 +220,10 @@ impl Machine {
         }
         let backlog = &mut session.backlog;
         backlog.expiry_check_ms = Some(self.state.now_ms);
-        backlog.bytes = 0;
-        for entry in &mut backlog.entries {
-            let copy = &copies[&entry.message];
-            self.state.store.hold(copy);
-            backlog.bytes += copy.bytes();
+        for mut entry in backlog.take_saved() {
+            let copy = copies.get(entry.message);
             entry.message = copy.id;
+            backlog.add(&mut self.state.store, entry, &copy);
         }
         for scan in &mut backlog.extension.scans {
             scan.newest = MessageId(self.state.last_id);
@@ -201,8 +238,4 @@ impl Machine {
 
 fn has_valid_headers(content: &Content) -> bool {
     content.headers.as_ref().is_none_or(|encoded| Headers::decode(encoded).is_ok())
-}
-
-fn total_bytes(session: &Session) -> u64 {
-    session.record_bytes() + session.backlog.entries.iter().map(Entry::bytes).sum::<u64>()
 }

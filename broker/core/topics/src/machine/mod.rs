@@ -10,6 +10,7 @@ mod offline;
 mod quota;
 mod refill;
 mod reports;
+mod room;
 mod salvaged;
 mod saved;
 mod scans;
@@ -28,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::filter_tree::FilterTree;
 use crate::retained::Retained;
-use crate::session::{Session, SessionId};
+use crate::session::{Backlog, Entry, Session, SessionId};
 use crate::snapshot::Sequence;
 use crate::store::{MessageId, Store};
 use crate::{
@@ -37,9 +38,11 @@ use crate::{
 };
 use disk::Disk;
 pub use disk::PIN_MS;
+pub use eviction::Allowance;
 use nodes::Node;
 pub use offline::OfflineSessions;
 pub use reports::{SessionInfo, Totals};
+pub use room::{Recipient, Room};
 use salvaged::Rereading;
 pub use share::Shortage;
 use subscriptions::Group;
@@ -92,6 +95,8 @@ pub struct Machine {
     last_sure_id: Option<u64>,
     /// Set while the records after a placeholder may be ones that the state includes.
     rereading: Option<Rereading>,
+    /// Set while a message is published that may exceed the limits of a session.
+    is_admitted: bool,
     effects: Vec<Effect>,
 }
 
@@ -122,6 +127,8 @@ struct State {
     /// The end of the last record whose quota was taken early.
     #[serde(skip)]
     quotas_taken_below: u64,
+    #[serde(skip)]
+    allowance: Allowance,
 }
 
 /// What follows from the state.
@@ -137,7 +144,12 @@ struct Index {
     anonymous: u64,
     subscriptions: u64,
     entries: u64,
+    /// The memory of the entries before [`Rules::V4`].
     entry_bytes: u64,
+    /// The memory that they share, from those rules on.
+    extra_bytes: u64,
+    expendable_entries: u64,
+    with_expendable: BTreeSet<SessionId>,
     /// The memory of the sessions and their subscriptions.
     bytes: u64,
 }
@@ -157,6 +169,7 @@ impl Machine {
             salvaged_in: 0,
             last_sure_id: None,
             rereading: None,
+            is_admitted: false,
             effects: Vec::new(),
         }
     }
@@ -185,7 +198,10 @@ impl Machine {
         self.retained.expire(&mut self.state.store, self.state.now_ms);
         self.pass_deadlines(emit);
         let Some(batch) = batch else {
+            self.is_admitted = record.is_admitted && self.keeps_admitted();
             self.publish(record.content, Some(Place::new(record.offset, 0)));
+            self.is_admitted = false;
+            self.give_way(emit);
             self.effects.drain(..).for_each(emit);
             return Ok(());
         };
@@ -198,6 +214,7 @@ impl Machine {
             let place = Place::new(record.offset, (number - batch.first) as u32);
             let answer = self.execute(batch.node, number, command, place);
             self.pass_deadlines(emit);
+            self.give_way(emit);
             if batch.node == self.node {
                 emit(Effect::Answer(number, answer));
             }
@@ -271,6 +288,11 @@ impl Machine {
             Command::UseRules3 => self.rules = self.rules.max(Rules::V3),
             Command::SetQuota(quota) if self.has_quotas() => self.set_quota(quota, place.offset),
             Command::SetQuota(_) => return Answer::Invalid,
+            Command::UseRules4 if self.has_quotas() => self.rules = self.rules.max(Rules::V4),
+            Command::SetAllowance(bytes) if self.has_expendable_entries() => {
+                self.state.allowance = bytes;
+            }
+            Command::UseRules4 | Command::SetAllowance(_) => return Answer::Invalid,
             Command::ReportLoss => self.note_reported_loss(),
             Command::Move(id, content) => self.move_message(id, &content, place),
             Command::Lose(id, at) => self.lose_message(id, at),
@@ -320,6 +342,30 @@ impl State {
 }
 
 impl Index {
+    fn note_entry(&mut self, entry: &Entry) {
+        self.entries += 1;
+        self.entry_bytes += entry.bytes();
+        self.expendable_entries += u64::from(entry.is_expendable);
+    }
+
+    fn forget_entry(&mut self, entry: &Entry) {
+        self.entries -= 1;
+        self.entry_bytes -= entry.bytes();
+        self.expendable_entries -= u64::from(entry.is_expendable);
+    }
+
+    /// Call this after a backlog's entries have changed.
+    fn note_backlog(&mut self, id: SessionId, backlog: &mut Backlog) {
+        self.extra_bytes -= backlog.extra_bytes;
+        backlog.extra_bytes = backlog.entries.extra_bytes();
+        self.extra_bytes += backlog.extra_bytes;
+        if backlog.expendable.messages > 0 {
+            self.with_expendable.insert(id);
+        } else {
+            self.with_expendable.remove(&id);
+        }
+    }
+
     fn note(&mut self, id: SessionId, session: &Session) {
         if let Some(connection) = session.connection {
             self.by_connection.insert(connection, id);

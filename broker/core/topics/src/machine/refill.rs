@@ -84,6 +84,15 @@ impl Machine {
             let (items, rest) = match slot {
                 Slot::Item(_) => return inbox.waiting.push_front(slot),
                 Slot::Backlog(range) => self.backlog_page(session, range),
+                Slot::Kept(count) => {
+                    let Some(range) = inbox.places.take_granted(count.min(PAGE_ITEMS as u64))
+                    else {
+                        return inbox.waiting.push_front(slot);
+                    };
+                    let left = count - (range.end - range.start);
+                    let (items, _) = self.backlog_page(session, range);
+                    (items, (left > 0).then_some(Slot::Kept(left)))
+                }
                 Slot::Retained(scan) => {
                     let (items, rest) = self.retained_page(session, scan, PAGE_ITEMS);
                     (items, rest.map(Slot::Retained))
@@ -97,13 +106,15 @@ impl Machine {
 
     fn backlog_page(&self, session: &Session, range: Range<u64>) -> (Vec<Item>, Option<Slot>) {
         let mut entries =
-            session.backlog.entries_from(range.start).take_while(|it| it.seq < range.end);
-        let items = entries.by_ref().take(PAGE_ITEMS).map(|it| self.item_of(session, it)).collect();
+            session.backlog.entries.iter_from(range.start).take_while(|it| it.seq < range.end);
+        let items =
+            entries.by_ref().take(PAGE_ITEMS).map(|it| self.item_of(session, &it)).collect();
         (items, entries.next().map(|next| Slot::Backlog(next.seq..range.end)))
     }
 
     fn item_of(&self, session: &Session, entry: &Entry) -> Item {
         let backlog = &session.backlog;
+        let is_kept = entry.is_expendable && entry.group.is_none() && !session.is_persistent;
         let progress = if entry.is_received {
             Progress::Received
         } else if entry.seq >= backlog.sent_below {
@@ -119,6 +130,7 @@ impl Machine {
             terms: entry.terms.clone(),
             holder: self.holder(entry.seq, backlog.packet_id(entry.seq)),
             progress,
+            is_kept,
         }
     }
 

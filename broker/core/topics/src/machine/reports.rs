@@ -58,8 +58,19 @@ pub struct Totals {
     pub disk_bytes: u64,
     /// Its limit, which is 0 unless [`Machine::uses_disk`].
     pub disk_bytes_max: u64,
+    /// The memory of the entries that give way to other messages. `messages`, `bytes` and
+    /// `disk_bytes` leave out what only they need.
+    pub expendable_bytes: u64,
     /// The messages that the state has ever had no space for.
     pub dropped: u64,
+}
+
+impl Totals {
+    /// All memory of the state.
+    #[must_use]
+    pub fn memory(&self) -> u64 {
+        self.bytes + self.expendable_bytes
+    }
 }
 
 impl Machine {
@@ -67,7 +78,7 @@ impl Machine {
     #[must_use]
     pub fn backlog_bytes(&self, connection: ConnectionId) -> u64 {
         let session = self.index.by_connection.get(&(self.node, connection));
-        session.map_or(0, |id| self.state.sessions[id].backlog.bytes)
+        session.map_or(0, |id| self.state.sessions[id].backlog.firm().bytes)
     }
 
     /// The subscriptions of the session that has this connection of this node.
@@ -114,6 +125,7 @@ impl Machine {
             disk_bytes: self.size().disk,
             disk_bytes_max: self.state.disk.bytes_max,
             bytes_max: self.state.limits.state_bytes,
+            expendable_bytes: self.expendable_size().memory,
             dropped: self.state.dropped,
         }
     }
@@ -200,7 +212,8 @@ impl Machine {
         let session = self.index.by_client_id.get(client_id).map(|id| &self.state.sessions[id]);
         let entries = session.into_iter().flat_map(move |it| {
             it.backlog
-                .entries_from(seq)
+                .entries
+                .iter_from(seq)
                 .take_while(|entry| entry.seq < it.backlog.extension.orphans_below)
         });
         entries.filter(|it| !it.is_received).map(|it| (it.seq, self.state.store.get(it.message)))

@@ -78,7 +78,11 @@ impl Machine {
             command,
             Command::Session(
                 _,
-                Step::Acknowledge(_) | Step::Received(_) | Step::Renumber(..) | Step::ClearIds(_)
+                Step::Acknowledge(_)
+                    | Step::Received(_)
+                    | Step::Renumber(..)
+                    | Step::ClearIds(_)
+                    | Step::Keep(_)
             ) | Command::WillForwarded(_)
                 | Command::WillReached(..)
         )

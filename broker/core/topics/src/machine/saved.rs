@@ -4,6 +4,8 @@
 //! | version: u8 = 1 | `State` | the ids of the retained messages |
 //! | version: u8 = 2 | `State` | `Extension` |
 //! | version: u8 = 3 | `State` | `Extension` | `Tail`, unless it is the default |
+//! | version: u8 = 4 | `State` without entries | `Extension` without messages | packed summaries |
+//!     each session's packed entries | `Tail4` | `Tail`, unless it is the default |
 //! ```
 
 use std::collections::BTreeMap;
@@ -11,7 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Disk, Machine, State, WillProgress};
+use super::{Allowance, Disk, Machine, State, WillProgress};
 use crate::command::{put, take};
 use crate::retained::RetainedRecord;
 use crate::session::{BacklogExtension, Session, SessionId};
@@ -47,6 +49,12 @@ struct Tail {
     resend_hashes: Vec<(SessionId, BTreeMap<u16, u32>)>,
 }
 
+/// The parts of the state that the third version lacks.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Tail4 {
+    allowance: Allowance,
+}
+
 impl Machine {
     /// Encodes the state.
     #[must_use]
@@ -60,7 +68,7 @@ impl Machine {
     }
 
     pub(crate) fn snapshot_without_tail(&self) -> Vec<u8> {
-        let out = put(&self.state, vec![self.rules.snapshot_version()]);
+        let out = self.put_state(vec![self.rules.snapshot_version()]);
         self.put_extension(out)
     }
 
@@ -85,20 +93,31 @@ impl Machine {
         Ok(machine)
     }
 
-    pub(super) fn extension(&self) -> Extension<'_> {
+    pub(super) fn extension(&self, messages: Vec<(MessageId, Summary)>) -> Extension<'_> {
         let State { store, sessions, nodes, disk, will_progress, .. } = &self.state;
         Extension {
             disk: disk.clone(),
             sections: store.sections.clone(),
-            messages: store
-                .summaries()
-                .filter(|(id, _)| !store.inline().contains_key(id))
-                .collect(),
+            messages,
             retained: self.retained.all().collect(),
             backlogs: sessions.values().map(|it| it.backlog.extension.clone()).collect(),
             staged: nodes.values().map(|node| node.staged.clone()).collect(),
             will_progress: will_progress.clone(),
         }
+    }
+
+    /// The messages that are not inline.
+    pub(super) fn listed_messages(&self) -> Vec<(MessageId, Summary)> {
+        let store = &self.state.store;
+        store.summaries().filter(|(id, _)| !store.inline().contains_key(id)).collect()
+    }
+
+    pub(super) fn fourth_tail(&self) -> Tail4 {
+        Tail4 { allowance: self.state.allowance }
+    }
+
+    pub(super) fn restore_fourth_tail(&mut self, tail: Tail4) {
+        self.state.allowance = tail.allowance;
     }
 
     fn tail(&self) -> Tail {
@@ -110,12 +129,16 @@ impl Machine {
     }
 
     /// This and the next functions return `None` if the state is inconsistent.
-    pub(super) fn restore_extension(&mut self, extension: Extension<'_>) -> Option<()> {
+    pub(super) fn restore_extension(
+        &mut self,
+        extension: Extension<'_>,
+        packed: impl Iterator<Item = (MessageId, Summary)>,
+    ) -> Option<()> {
         let State { store, sessions, nodes, disk, will_progress, .. } = &mut self.state;
         *disk = extension.disk;
         *will_progress = extension.will_progress;
         store.sections = Some(extension.sections).filter(Sections::is_valid)?;
-        for (id, summary) in extension.messages {
+        for (id, summary) in extension.messages.into_iter().chain(packed) {
             store.restore(id, summary)?;
         }
         for (topic, record) in extension.retained {
@@ -154,9 +177,9 @@ impl Machine {
             if !is_valid(&session) || self.index.by_client_id.contains_key(&session.client_id) {
                 return None;
             }
-            for at in 0..session.backlog.entries.len() {
-                let published = self.state.store.find(session.backlog.entries[at].message)?;
-                session.backlog.hold(&mut self.state.store, &published);
+            for entry in session.backlog.take_saved() {
+                let published = self.state.store.find(entry.message)?;
+                session.backlog.add(&mut self.state.store, entry, &published);
             }
             self.add_session(id, session);
         }
@@ -168,11 +191,14 @@ impl Machine {
 /// A backup may have been edited, and every node would fail on it in the same way.
 fn is_valid(session: &Session) -> bool {
     let backlog = &session.backlog;
-    let sequence_numbers = backlog.entries.iter().map(|entry| entry.seq);
-    let is_ascending =
-        sequence_numbers.chain([backlog.next_seq]).is_sorted_by(|one, next| one < next);
+    let is_ascending = backlog.entries.back().is_none_or(|last| last.seq < backlog.next_seq);
     let has_valid_counters = backlog.next_seq < COUNTER_MAX && session.dropped < COUNTER_MAX;
-    let has_valid_qos = backlog.entries.iter().all(|entry| matches!(entry.terms.qos, 1 | 2));
+    let has_valid_qos = backlog.entries.iter().all(|entry| match entry.terms.qos {
+        0 => entry.is_expendable && !session.is_persistent,
+        1 => true,
+        2 => !entry.is_expendable || !session.is_persistent,
+        3.. => false,
+    });
     let has_valid_subscriptions = session.subscriptions.iter().all(Subscription::is_valid);
     let can_be_resumed = session.is_persistent && !session.client_id.is_empty();
     let has_valid_expiry = session.expiry_s == 0 || can_be_resumed;

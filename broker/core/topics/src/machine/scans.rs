@@ -79,7 +79,8 @@ impl Machine {
         for Found { topic, id, terms } in self.scan(session, &scan).filter(is_local).take(items_max)
         {
             let holder = Holder::RetainedTopic;
-            items.push(Item { id, body: Body::Stored, terms, holder, progress: Progress::Unsent });
+            let progress = Progress::Unsent;
+            items.push(Item { id, body: Body::Stored, terms, holder, progress, is_kept: false });
             last = topic;
         }
         scan.after = last.to_owned();

@@ -1,7 +1,7 @@
 //! The lifecycle of a session: connects, takeovers, disconnects, wills and expiry.
 
 use super::{Count, Effect, Machine};
-use crate::session::{Session, SessionId};
+use crate::session::{Backlog, Session, SessionId};
 use crate::store::MessageId;
 use crate::{
     Answer, Connect, ConnectionId, DelayedWill, End, Event, Message, NameHash, NodeId, Resumed,
@@ -113,10 +113,10 @@ impl Machine {
             self.index.by_client_id.insert(session.client_id.clone(), id);
         }
         self.index.note(id, &session);
-        for entry in &session.backlog.entries {
-            self.index.entries += 1;
-            self.index.entry_bytes += entry.bytes();
+        for entry in session.backlog.entries.iter() {
+            self.index.note_entry(&entry);
         }
+        self.index.note_backlog(id, &mut session.backlog);
         let subscriptions = std::mem::take(&mut session.subscriptions);
         self.state.sessions.insert(id, session);
         for subscription in subscriptions {
@@ -135,6 +135,11 @@ impl Machine {
     /// Starts the session's deadlines. Those of 0 s pass at the end of the command.
     pub(super) fn disconnect(&mut self, id: SessionId, sent_below: u64) {
         let now_ms = self.state.now_ms;
+        if self.has_expendable_entries() {
+            // Forgets the packet ids of the entries that gave way in flight.
+            let Backlog { entries, extension, .. } = &mut self.state.session(id).backlog;
+            extension.packet_ids.retain(|seq, _| entries.get(*seq).is_some());
+        }
         self.update(id, |session| {
             session.connection = None;
             session.disconnected_ms = now_ms;

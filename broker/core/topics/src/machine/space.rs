@@ -7,9 +7,26 @@ use crate::store::Summary;
 use crate::{Message, Published};
 
 impl Machine {
+    /// The memory that the tables of waiting messages have allocated. It differs between nodes, and
+    /// takes a visit of every session.
+    #[must_use]
+    pub fn allocated_backlog_bytes(&self) -> u64 {
+        let of_entries = self.state.sessions.values().map(|it| it.backlog.entries.memory());
+        of_entries.sum::<u64>() + self.state.store.table().memory()
+    }
+
+    /// The memory that the state would take unpacked. Writing a snapshot takes time in proportion.
+    #[must_use]
+    pub fn unpacked_bytes(&self) -> u64 {
+        let store = &self.state.store;
+        let of_messages = store.size().memory + store.expendable_size().memory;
+        of_messages + self.index.bytes + self.index.entry_bytes
+    }
+
+    /// It leaves out what only expendable entries need.
     pub(super) fn size(&self) -> Size {
-        let mut size = self.state.store.size();
-        size.memory += self.index.bytes + self.index.entry_bytes;
+        let mut size = self.size_of_messages();
+        size.memory += self.index.bytes;
         size
     }
 

@@ -30,42 +30,43 @@ impl Machine {
             }
             Step::Renumber(seq, packet_id) => self.renumber(id, seq, packet_id),
             Step::ClearIds(below) => self.clear_ids(id, below),
+            Step::Keep(messages) => return self.keep(id, messages),
         }
         Answer::Done
     }
 
     fn acknowledge(&mut self, id: SessionId, seq: u64) {
-        let session = self.state.session(id);
-        let backlog = &mut session.backlog;
-        let Some(entry) = backlog.position(seq).and_then(|at| backlog.entries.remove(at)) else {
-            return;
-        };
-        backlog.shrink();
-        let packet_id = backlog.packet_id(seq);
-        let is_scanning = !backlog.extension.scans.is_empty();
+        let packet_id = self.state.sessions[&id].backlog.packet_id(seq);
+        if !self.remove_entry(id, seq) {
+            // An expendable entry may have given way in flight. Its packet id must become free.
+            if !self.has_expendable_entries() {
+                return;
+            }
+            self.state.session(id).backlog.extension.packet_ids.remove(&seq);
+        }
+        let session = &self.state.sessions[&id];
         if let Some(connection) = session.connection_at(self.node)
             && session.is_persistent
         {
             self.effects.push(Effect::Connection(connection, Event::Acknowledged(packet_id)));
         }
-        self.release_entry(id, &entry);
-        if is_scanning {
+        if !session.backlog.extension.scans.is_empty() {
             self.advance_scans(id, 1);
         }
     }
 
     fn mark_received(&mut self, id: SessionId, seq: u64) {
         let backlog = &mut self.state.session(id).backlog;
-        if let Some(at) = backlog.position(seq) {
-            backlog.entries[at].is_received = true;
+        if backlog.entries.mark_received(seq) {
             let packet_id = backlog.packet_id(seq);
             self.notify(id, Event::Received(packet_id));
         }
     }
 
     fn renumber(&mut self, id: SessionId, seq: u64, packet_id: u16) {
+        let may_have_given_way = self.has_expendable_entries();
         let backlog = &mut self.state.session(id).backlog;
-        if backlog.position(seq).is_some() {
+        if may_have_given_way || backlog.entries.get(seq).is_some() {
             backlog.extension.packet_ids.insert(seq, packet_id);
         }
         self.notify(id, Event::Renumbered(seq, packet_id));

@@ -46,6 +46,19 @@ impl Sections {
         self.open.written += bytes;
     }
 
+    pub fn open_start(&self) -> u64 {
+        self.open.start
+    }
+
+    /// Brings back the section with this start, if it was forgotten because nothing needed it.
+    pub fn reopen(&mut self, start: u64) {
+        if start < self.open.start
+            && let Err(at) = self.closed.binary_search_by_key(&start, |section| section.start)
+        {
+            self.closed.insert(at, Section { start, written: SECTION_BYTES, needed: 0 });
+        }
+    }
+
     pub fn contains(&self, place: Place) -> bool {
         self.closed.front().unwrap_or(&self.open).start <= place.offset
     }
@@ -62,7 +75,7 @@ impl Sections {
         self.at(place).needed -= bytes;
     }
 
-    /// No message that is held now or later has a lower offset.
+    /// No message that is held now or published later has a lower offset.
     pub fn needed_from(&self) -> u64 {
         self.closed.iter().find(|section| section.needed > 0).unwrap_or(&self.open).start
     }

@@ -12,6 +12,9 @@ use crate::{Content, Message};
 const SUMMARY_BYTES: usize = 112;
 const RETAINED_BYTES: usize = 96;
 
+/// What the summary of a waiting message counts from [`crate::Rules::V4`] on.
+pub(crate) const PACKED_SUMMARY_BYTES: u64 = 18;
+
 /// Ascends with the order of publication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MessageId(pub(crate) u64);
@@ -24,19 +27,27 @@ pub struct Place {
     number: NonZeroU32,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Summary {
     /// `None` for a message that is inline, or whose record is lost.
     pub place: Option<Place>,
     /// Finds its record again after a salvage has renumbered the log. 0 while it is inline.
     pub fingerprint: u64,
-    expires_ms: Option<NonZeroU64>,
+    pub(super) expires_ms: Option<NonZeroU64>,
     /// See [`crate::Content::bytes`].
     pub bytes: u32,
     /// Its memory unless it is inline.
     pub memory: u32,
     pub qos: u8,
     pub retain: bool,
+}
+
+/// What the store needs to hold a message some time after its publish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub summary: Summary,
+    /// The start of the section that has its record.
+    pub section: u64,
 }
 
 /// A reference to a message. The store need not hold it.
@@ -46,6 +57,8 @@ pub struct Published {
     pub(crate) summary: Summary,
     /// `None` unless it is in this node's memory.
     pub message: Option<Arc<Message>>,
+    /// Whether a backlog's entry for it gives way to other messages.
+    pub(crate) is_expendable: bool,
 }
 
 impl Place {
@@ -106,7 +119,12 @@ impl Published {
             retain: false,
         },
         message: None,
+        is_expendable: false,
     };
+
+    pub(crate) fn new(id: MessageId, summary: Summary, message: Option<Arc<Message>>) -> Published {
+        Published { id, summary, message, is_expendable: false }
+    }
 
     #[must_use]
     pub fn place(&self) -> Option<Place> {
@@ -137,6 +155,13 @@ impl Published {
         } else {
             self.summary.size()
         }
+    }
+
+    /// Its size from [`crate::Rules::V4`] on.
+    pub(crate) fn packed_size(&self) -> Size {
+        let size = self.size();
+        let is_packed = self.summary.place.is_some() && !self.summary.retain;
+        if is_packed { Size { memory: PACKED_SUMMARY_BYTES, ..size } } else { size }
     }
 }
 

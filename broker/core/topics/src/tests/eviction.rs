@@ -45,7 +45,7 @@ fn heaviest_user_loses_the_oldest_message_of_its_largest_and_oldest_backlog() {
 #[test]
 fn abandoned_backlogs_give_way_and_every_loss_is_counted() {
     const APPS: u64 = 100;
-    const NEWS: u64 = 300;
+    const NEWS: u64 = 1_800;
     let mut node = limited(MIB, u64::MAX);
     node.sleeper(permanent("valve"), "set");
     node.append(message("set", QOS_1));
@@ -116,7 +116,7 @@ fn heavy_users_are_refused_new_retained_messages_and_none_is_evicted() {
         }
         assert!(retain(&mut node, "front", "front/0", bytes), "a replacement adds nothing");
         assert!(retain(&mut node, "lamp", "status", 6));
-        for _ in 0..5000 {
+        for _ in 0..15_000 {
             node.append(message("set", QOS_1));
         }
         node.connect(clean("newcomer"));
@@ -200,9 +200,9 @@ fn lagging_subscriber_gets_space_beside_a_stuck_or_abandoned_one() {
 
 #[test]
 fn fleet_of_stuck_subscribers_displaces_no_small_backlog() {
-    let mut node = limited(MIB, u64::MAX);
+    let mut node = limited(MIB / 2, u64::MAX);
     node.sleeper(permanent("valve"), "set");
-    for number in 0..200 {
+    for number in 0..300 {
         node.subscriber(permanent(&format!("stuck-{number}")), mqtt("pictures"));
     }
     for _ in 0..150 {
@@ -247,12 +247,12 @@ fn upgrade_of_a_full_state_to_the_third_rules_evicts_nothing_more() {
 
 #[test]
 fn waiting_wills_take_half_of_a_crowded_state() {
-    for mut node in [Node::with_second_rules(), Node::new()] {
+    for mut node in [Node::with_second_rules(), Node::with_third_rules(), Node::new()] {
         node.run(Command::Configure(Limits { state_bytes: MIB, ..Limits::default() }));
         for number in 0..100 {
             node.sleeper(permanent(&number.to_string()), "news");
         }
-        for _ in 0..150 {
+        while node.machine.totals().bytes < MIB / 8 * 7 {
             node.append(message("news", QOS_1));
         }
         let will = Will { content: sized(message("gone", QOS_1), 4096), delay_s: 0 };

@@ -1,5 +1,5 @@
 //! The stored formats, and imports. Release 0.1.3 writes the fixtures of version 1, 0.1.4 those of
-//! version 2, and 0.1.5 that of version 3. They never change.
+//! version 2, 0.1.5 that of version 3, and 0.1.9 those of version 4. They never change.
 
 use super::*;
 
@@ -8,6 +8,8 @@ const SNAPSHOT: &[u8] = include_bytes!("snapshot-1.bin");
 const ADDED_COMMANDS: &[u8] = include_bytes!("commands-2.bin");
 const EXPORT: &[u8] = include_bytes!("export-2.bin");
 const THIRD_SNAPSHOT: &[u8] = include_bytes!("snapshot-3.bin");
+const FOURTH_COMMANDS: &[u8] = include_bytes!("commands-4.bin");
+const FOURTH_EXPORT: &[u8] = include_bytes!("export-4.bin");
 
 /// Values that the fixtures hold.
 const FORCED_EPOCH: Epoch = Epoch(4);
@@ -115,6 +117,31 @@ fn third_rules_keep_their_bytes_and_export_for_the_second() {
 }
 
 #[test]
+fn fourth_rules_keep_their_bytes() {
+    let mut node = Node::with_old_rules();
+    node.append(every_command());
+    node.append(added_commands());
+    assert_eq!(node.run(Command::UseRules4), Answer::Invalid, "it must follow `UseRules3`");
+    node.run(Command::UseRules3);
+    let lagging = node.subscriber(anonymous(), mqtt("b"));
+    node.inbox_limits = Some(Limits { session_messages: 1, ..Limits::default() });
+    node.run(Command::UseRules4);
+    for _ in 0..2 {
+        node.append(expiring(message("b", QOS_1), RETAINED_TTL_MS));
+    }
+    let keep = Command::Session(lagging, node.inbox(lagging).steps.remove(0));
+    let allowance = Command::SetAllowance(Allowance { memory: MIB, disk: 2 * MIB });
+    let commands = command::put(&(Command::UseRules4, &allowance, &keep), Vec::new());
+    assert_eq!([node.run(allowance), node.run(keep)], [Answer::Done, Answer::Done]);
+    node.reload();
+    assert_eq!([&commands[..], &node.export()], [FOURTH_COMMANDS, FOURTH_EXPORT]);
+    assert_eq!(Node::with_third_rules().import(FOURTH_EXPORT), Ok(Answer::Invalid));
+    let mut restored = Node::new();
+    assert_eq!(restored.import(FOURTH_EXPORT), Ok(Answer::Changed(4)));
+    assert_eq!(restored.resume(persistent("new")), ["b", "b", "b"]);
+}
+
+#[test]
 fn commands_and_snapshots_keep_their_bytes() {
     let mut node = Node::with_old_rules();
     node.append(every_command());
@@ -122,7 +149,7 @@ fn commands_and_snapshots_keep_their_bytes() {
     assert_eq!(forced_epoch_of(COMMANDS), Some(FORCED_EPOCH));
     let restored = Machine::restore(NodeId(3), SNAPSHOT).unwrap();
     assert_eq!((restored.snapshot(), restored.totals()), (SNAPSHOT.into(), node.machine.totals()));
-    assert_eq!(Machine::restore(NodeId(3), &[4]).err(), Some(LogError::Version(4)));
+    assert_eq!(Machine::restore(NodeId(3), &[5]).err(), Some(LogError::Version(5)));
 }
 
 #[test]
@@ -160,6 +187,7 @@ fn imported_session_can_reuse_a_packet_id_that_it_has_released_since_the_export(
 fn corrupt_import_leaves_a_state_that_still_loads() {
     import_with_each_byte_changed(SNAPSHOT);
     import_with_each_byte_changed(EXPORT);
+    import_with_each_byte_changed(FOURTH_EXPORT);
 }
 
 fn import_with_each_byte_changed(export: &[u8]) {

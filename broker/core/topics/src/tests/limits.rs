@@ -12,10 +12,13 @@ fn full_session_drops_and_counts_unless_a_clean_one_would_miss_qos_1() {
         node.append(message(topic, qos));
     }
     assert_eq!((node.inbox(clean).ended(), node.inbox(clean).overflowed), (None, 1));
-    node.append(message("d", QOS_1));
-    assert_eq!(node.inbox(clean).ended(), Some(End::Overflow));
+    for (topic, ended) in [("d", None), ("e", None), ("f", Some(End::Overflow))] {
+        node.append(message(topic, QOS_1));
+        node.commit(clean);
+        assert_eq!(node.inbox(clean).ended(), ended);
+    }
     assert_eq!(node.topics(kept), ["a", "b"]);
-    assert_eq!(node.machine.totals().dropped, 1);
+    assert_eq!(node.machine.totals().dropped, 3);
 }
 
 #[test]

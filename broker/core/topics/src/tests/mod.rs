@@ -4,11 +4,13 @@ mod disk;
 mod eviction;
 mod formats;
 mod golden;
+mod lagging;
 mod limits;
 mod matching;
 mod moved;
 mod packet_ids;
 mod quota;
+mod room;
 mod scans;
 mod sessions;
 mod shared;
@@ -50,6 +52,8 @@ struct Node {
     machine: Machine,
     writer: CommandWriter,
     inboxes: BTreeMap<ConnectionId, Inbox>,
+    /// The limits of the inboxes, unless they are those of the state.
+    inbox_limits: Option<Limits>,
     now_ms: u64,
     /// The log, from which every record is trimmed as soon as no message needs it.
     records: BTreeMap<u64, Record>,
@@ -57,6 +61,12 @@ struct Node {
 
 impl Node {
     fn new() -> Node {
+        let mut node = Node::with_third_rules();
+        node.run(Command::UseRules4);
+        node
+    }
+
+    fn with_third_rules() -> Node {
         let mut node = Node::with_second_rules();
         node.run(Command::UseRules3);
         node
@@ -73,6 +83,7 @@ impl Node {
             machine: Machine::new(THIS_NODE),
             writer: CommandWriter::new(THIS_NODE, NO_UNCLEAN_ELECTION),
             inboxes: BTreeMap::new(),
+            inbox_limits: None,
             now_ms: 1_000,
             records: BTreeMap::new(),
         };
@@ -82,8 +93,13 @@ impl Node {
 
     /// Returns the last answer.
     fn append(&mut self, content: Content) -> Option<Answer> {
-        let record = Record { offset: self.machine.offset(), time_ms: self.now_ms, content };
-        let limits = self.machine.limits();
+        let record = Record {
+            offset: self.machine.offset(),
+            time_ms: self.now_ms,
+            content,
+            is_admitted: false,
+        };
+        let limits = self.inbox_limits.unwrap_or(self.machine.limits());
         let mut last = None;
         let mut handle = |effect| match effect {
             Effect::Connection(id, event) => {

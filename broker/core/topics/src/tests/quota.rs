@@ -69,7 +69,7 @@ fn broadcast(node: &mut Node, count: usize, bytes: u64) {
 fn quota_record(offset: u64, time_ms: u64, quota: Quota) -> Record {
     let mut writer = CommandWriter::new(THIS_NODE, NO_UNCLEAN_ELECTION);
     writer.push(&Command::SetQuota(quota));
-    Record { offset, time_ms, content: writer.take().remove(0) }
+    Record { offset, time_ms, content: writer.take().remove(0), is_admitted: false }
 }
 
 /// Applies `count` records in each of the first `busy` logs, in turns. The records are all in the
@@ -83,7 +83,12 @@ fn burst(nodes: &mut [Node], busy: usize, count: u64, bytes: u64) {
             let sharing = beside(sum(&nodes[1..]));
             let node = &mut nodes[0];
             let offset = node.machine.offset();
-            let record = Record { offset, time_ms: node.now_ms, content: content.clone() };
+            let record = Record {
+                offset,
+                time_ms: node.now_ms,
+                content: content.clone(),
+                is_admitted: false,
+            };
             if let Some(shortage) = node.machine.shortage(&record).unwrap() {
                 let quota = node.machine.quota_for(shortage, &sharing).unwrap();
                 let ahead = quota_record(offset + left + quotas.len() as u64, node.now_ms, quota);
@@ -108,7 +113,7 @@ fn with_memory(memory: Ceilings) -> Command {
 
 #[test]
 fn simultaneous_bursts_stay_within_the_budget_and_leave_space_for_working_clients() {
-    for (count, bytes) in [(200, 1), (40, 64 * KIB)] {
+    for (count, bytes) in [(600, 1), (40, 64 * KIB)] {
         let mut nodes: Vec<_> = (0..8).map(|_| fleet(10)).collect();
         for _ in 0..3 {
             share(&mut nodes);
@@ -187,7 +192,12 @@ fn batch_of_qos_2_messages_waits_for_a_share_that_takes_all_of_them() {
             node.writer.push(&Command::Session(ConnectionId(0), publish));
         }
         let content = node.writer.take().remove(0);
-        let record = Record { offset: node.machine.offset(), time_ms: node.now_ms, content };
+        let record = Record {
+            offset: node.machine.offset(),
+            time_ms: node.now_ms,
+            content,
+            is_admitted: false,
+        };
         assert_eq!(node.machine.shortage(&record).unwrap().is_some(), waits, "{count} {topic}");
     }
 }
@@ -278,7 +288,10 @@ fn quota_keeps_its_bytes_and_stays_out_of_exports_and_older_rules() {
     let mut older = Node::with_second_rules();
     assert_eq!(older.run(set), Answer::Invalid);
     assert_eq!(older.machine.due_quota(&beside(Load { logs: 9, ..Load::default() })), None);
-    assert_eq!(older.import(&node.export()), Ok(Answer::Changed(1)));
+    let mut third = Node::with_third_rules();
+    third.sleeper(permanent("device"), "news");
+    third.run(with_memory(memory));
+    assert_eq!(older.import(&third.export()), Ok(Answer::Changed(1)));
 }
 
 #[test]

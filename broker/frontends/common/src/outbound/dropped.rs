@@ -1,5 +1,5 @@
-//! Dropped copies. Under an operator's `reject-publish`, a full MQTT session can drop some messages
-//! of a batch that the topic log has stored. Only their senders get a refusal (guarantee G20).
+//! Dropped copies. Under an operator's `reject-publish`, the topic log's leader can refuse some
+//! messages of a stored batch for a full MQTT session. Only their senders are told (guarantee G20).
 
 use bellwether_cluster::metadata::DroppedPositions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};

@@ -521,7 +521,7 @@ fn confirms_after_drops(dropped: Option<Vec<u64>>) -> Vec<bool> {
     outbound.dispatch(now, &cluster);
     let [attempt] = &cluster.in_flight.take()[..] else { panic!("one batch") };
     if let Some(dropped) = dropped {
-        cluster.dropped.take().unwrap().set(dropped).unwrap();
+        cluster.dropped.take().unwrap().report(dropped);
     }
     let error = ErrorBody::unknown(ErrorCode::Rerouted, "a session is full");
     outbound.handle_outcome(now, (attempt.token, Err(error)), &cluster);

@@ -135,7 +135,13 @@ impl Connection {
                 options.no_local = !filter.starts_with("$share/");
                 options.retain_as_published = true;
             }
-            Ok(subscription(filter, options, subscription_id))
+            let (mut wanted, retained) = subscription(filter, options, subscription_id);
+            // No other member may get what was sent at QoS 2 (MQTT-4.8.2-5), so a session that ends
+            // with its connection would take those messages with it.
+            if wanted.filter.as_str().starts_with("$share/") && !self.session.is_persistent() {
+                wanted.qos = wanted.qos.min(1);
+            }
+            Ok((wanted, retained))
         };
         Owed::Suback(id, filters.into_iter().map(check).collect())
     }

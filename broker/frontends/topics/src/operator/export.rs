@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::SnapshotPart;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_topics::{Command, PIN_MS, Published, export};
+use bellwether_topics::{Command, Machine, PIN_MS, Published, export};
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::transfers::stale;
@@ -20,7 +20,7 @@ pub(super) struct Export {
     /// The bytes from the last requested offset on, because that request may be repeated.
     buffer: BytesMut,
     offset: u64,
-    unread: std::vec::IntoIter<Published>,
+    unread: Box<dyn Iterator<Item = Published> + Send + Sync>,
     /// More than the unread messages will add.
     unread_bytes: u64,
     /// The pin's offset and when it was last renewed. A log that stores nothing has no pin.
@@ -40,14 +40,16 @@ impl Export {
 
     /// Exports the state that the hub has.
     pub async fn of(hub: Arc<Hub>) -> Result<Export, ErrorBody> {
-        let (buffer, unread) =
-            hub.read_paused(|it| (export::begin(it), it.messages_below(u64::MAX))).await?;
+        let begin = |machine: &Machine| {
+            let bytes: u64 = machine.messages_in_log().map(|message| message.bytes()).sum();
+            (export::begin(machine), machine.messages_in_log(), bytes)
+        };
+        let (buffer, unread, unread_bytes) = hub.read_paused(begin).await?;
         // A closed hub has an empty state, which must not pass for the real one.
         if hub.commands.is_closed() {
             return Err(unavailable());
         }
-        let unread_bytes = unread.iter().map(Published::bytes).sum();
-        Ok(Export { hub, buffer, offset: 0, unread: unread.into_iter(), unread_bytes, pin: None })
+        Ok(Export { hub, buffer, offset: 0, unread: Box::new(unread), unread_bytes, pin: None })
     }
 
     /// The part's `total` is an upper bound until the last message is read.

@@ -6,6 +6,7 @@ use bellwether_log::{Enqueue, ProducerSequence, Record};
 use bellwether_protocol::ids::{Offset, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::RoutingKey;
+use bellwether_protocol::topic_log::is_topic_log_id;
 
 use super::ReplicatedLog;
 use crate::shard::context::ShardContext;
@@ -114,6 +115,9 @@ impl ReplicatedLog {
     }
 
     pub fn append_enqueue(&mut self, ctx: &mut ShardContext, enqueue: Enqueue) -> Offset {
+        if is_topic_log_id(self.id) {
+            self.count_stream_offsets(enqueue.messages.count());
+        }
         let base = ctx.logs.end(self.id);
         let record = Record::Enqueue(enqueue);
         let end = self.append(ctx, &record);

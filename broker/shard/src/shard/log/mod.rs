@@ -33,6 +33,7 @@ mod producers;
 mod publish;
 mod reindex;
 mod screening;
+mod session_caps;
 mod set_aside;
 mod snapshot;
 mod snapshot_holdings;

@@ -16,7 +16,8 @@
 //!
 //! `availability.rs` has the reasons of step 1, `held_publishes.rs` the publishes that wait, and
 //! `enqueue.rs` the records. A shovel or federation link numbers its messages differently, so
-//! `link_publish.rs` takes its publishes after step 2.
+//! `link_publish.rs` takes its publishes after step 2. `session_caps.rs` adds a topic log's answer
+//! for full MQTT sessions.
 
 use bellwether_log::{Enqueue, MessageAttributes};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -199,6 +200,10 @@ impl ReplicatedLog {
         if let Err(error) = self.check_capacity(ctx, &publish) {
             return self.publish_to_full_queue(ctx, publish, error);
         }
+        if publish.is_refusable() {
+            let end = self.enqueue_for_sessions(ctx, &mut publish);
+            return self.confirm_at_commit(ctx, end, publish, Vec::new());
+        }
         // The publishes that join skip steps 3 to 6, and `coalesce` takes only new ones.
         let may_join = |publish: &QueuePublish| self.rules.may_coalesce(self, ctx, publish);
         let joined = match may_join(&publish) {
@@ -228,9 +233,12 @@ impl ReplicatedLog {
     }
 
     /// Handles a resend whose first `stored` messages are in the log, and appends the others.
-    fn complete_resend(&mut self, ctx: &mut ShardContext, publish: QueuePublish, stored: u32) {
+    fn complete_resend(&mut self, ctx: &mut ShardContext, mut publish: QueuePublish, stored: u32) {
         if self.may_lack_rerouted(&publish) {
             return refuse(ctx, &publish, rerouted_error(&publish));
+        }
+        if publish.is_refusable() {
+            self.repeat_session_answer(ctx, &mut publish);
         }
         ctx.environment.metrics.duplicate_messages.add(u64::from(stored));
         let end = if stored < publish.messages.count() {

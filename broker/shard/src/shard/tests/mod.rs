@@ -38,6 +38,7 @@ mod removals;
 mod reply_queue;
 mod schedules;
 mod screening;
+mod session_caps;
 mod set_aside;
 mod snapshots;
 mod streaming;
@@ -308,6 +309,7 @@ impl World {
             retry_floors: Arc::default(),
             routing_gate: Arc::default(),
             links: Some(Arc::new(readers::LinksByName)),
+            sessions: Some(Arc::new(session_caps::SessionsByBody)),
             peers: sent.clone(),
             dead_letters: mail.clone(),
             leases: Arc::new(Leases::new(metrics.clone())),

@@ -28,6 +28,8 @@ pub struct LimitSamples {
     of_links: Mutex<HashMap<VirtualHost, Weak<Overshoot>>>,
     has_full_host: AtomicBool,
     kept_surpluses: ArcSwap<HashMap<VirtualHost, KeptSurplus>>,
+    /// What `max-bytes` leaves, for the virtual hosts that have that limit.
+    free_bytes: ArcSwap<HashMap<VirtualHost, u64>>,
     measurements: AtomicU64,
 }
 
@@ -100,16 +102,27 @@ impl LimitSamples {
     /// Takes the bytes and the `max-bytes` of each virtual host that has that limit.
     pub fn set_kept_surpluses(&self, hosts: impl Iterator<Item = (VirtualHost, HostBytes, u64)>) {
         let measurement = self.measurements.fetch_add(1, Ordering::Relaxed) + 1;
+        let hosts: Vec<_> = hosts.collect();
+        let free = hosts
+            .iter()
+            .map(|(host, it, max)| (host.clone(), max.saturating_sub(it.used + it.kept)));
+        self.free_bytes.store(Arc::new(free.collect()));
         let with_surplus = |(host, HostBytes { used, kept }, max): (_, _, u64)| {
             let bytes = kept.saturating_sub(max.saturating_sub(used));
             (bytes > 0).then_some((host, KeptSurplus { measurement, bytes, kept_bytes: kept }))
         };
-        self.kept_surpluses.store(Arc::new(hosts.filter_map(with_surplus).collect()));
+        self.kept_surpluses.store(Arc::new(hosts.into_iter().filter_map(with_surplus).collect()));
     }
 
     #[must_use]
     pub fn kept_surplus(&self, host: &VirtualHost) -> Option<KeptSurplus> {
         self.kept_surpluses.load().get(host).copied()
+    }
+
+    /// What the virtual host's `max-bytes` leaves beside its other and its kept messages.
+    #[must_use]
+    pub fn free_bytes(&self, host: &VirtualHost) -> Option<u64> {
+        self.free_bytes.load().get(host).copied()
     }
 
     /// A shovel consumes and publishes on two connections, so a virtual host's links share this.

@@ -73,7 +73,7 @@ impl Machine {
                 let entries = session.backlog.entries.iter();
                 let weight = match resource {
                     Resource::Memory => session.backlog.weight().memory,
-                    Resource::Disk => entries.map(|entry| self.weight_of(entry).disk).sum(),
+                    Resource::Disk => entries.map(|entry| self.weight_of(&entry).disk).sum(),
                 };
                 let disconnected_ms = Reverse(session.disconnected_ms);
                 let victim = Victim { weight, disconnected_ms, id: Reverse(id) };
@@ -103,22 +103,37 @@ impl Machine {
 
     /// Drops the oldest message whose QoS 2 handshake may have begun. Its entry stays for the PUBREL.
     fn trim_begun_delivery(&mut self, id: SessionId) -> Option<Size> {
-        let store = &self.state.store;
-        let entries = &self.state.sessions[&id].backlog.entries;
-        // The entries that have lost their messages are always the first ones.
-        let at = entries.partition_point(|entry| store.summary(entry.message).bytes == 0);
-        let weight = self.weight_of(entries.get(at)?);
+        let mut entry = self.first_with_message(id)?;
+        let weight = self.weight_of(&entry);
         let (session, store) = self.state.session_and_store(id);
-        let entry = &mut session.backlog.entries[at];
-        session.backlog.bytes -= store.release(entry.message).bytes();
-        store.hold(&Published::EMPTY);
+        let backlog = &mut session.backlog;
+        backlog.entries.remove(entry.seq);
+        backlog.release(store, &entry);
         entry.message = Published::EMPTY.id;
         // A received entry sends only its PUBREL. The client loses the message unless it had it.
-        if !std::mem::replace(&mut entry.is_received, true) {
+        let had_message = std::mem::replace(&mut entry.is_received, true);
+        backlog.add(store, entry, &Published::EMPTY);
+        if !had_message {
             session.dropped += 1;
             self.count_drop();
         }
         Some(weight)
+    }
+
+    /// The entries that have lost their messages are always the first ones.
+    fn first_with_message(&self, id: SessionId) -> Option<Entry> {
+        let backlog = &self.state.sessions[&id].backlog;
+        let mut candidates = backlog.floor()..backlog.next_seq;
+        while !candidates.is_empty() {
+            let middle = candidates.start.midpoint(candidates.end);
+            match backlog.entries.iter_from(middle).next() {
+                Some(entry) if self.state.store.summary(entry.message).bytes == 0 => {
+                    candidates.start = entry.seq + 1;
+                }
+                Some(_) | None => candidates.end = middle,
+            }
+        }
+        backlog.entries.iter_from(candidates.start).next()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Eviction: who loses what as a virtual host nears its limit on memory or on disk space.
 //!
-//! Three independent rules apply:
+//! Expendable entries give way first (`expendable.rs`). Then three independent rules apply:
 //!
 //! - When the state is nearly full, the user with the most offline backlog loses the oldest
 //!   messages of its largest backlogs (`backlogs.rs`).
@@ -14,9 +14,11 @@
 //! ceiling (15/16) and nearly full (31/32).
 
 mod backlogs;
+mod expendable;
 mod rounds;
 mod sessions;
 
+pub use expendable::Allowance;
 pub(super) use rounds::{Pauses, TrimFor};
 
 use crate::limits::{Resource, Size};
@@ -196,7 +198,7 @@ pub(super) fn is_update(growth: Size) -> bool {
 }
 
 pub(super) fn is_lagging(session: &Session) -> bool {
-    session.connection.is_some() && session.backlog.bytes >= LAGGING_BYTES
+    session.connection.is_some() && session.backlog.firm().bytes >= LAGGING_BYTES
 }
 
 fn limits(machine: &Machine) -> impl Iterator<Item = (Resource, Limit)> + use<> {

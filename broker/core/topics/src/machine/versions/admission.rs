@@ -14,7 +14,9 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::may_retain(self, message),
             Rules::V2 => v2::may_retain(self, message),
-            Rules::V3 => self.quota_lets_retain(message) && eviction::may_retain(self, message),
+            Rules::V3 | Rules::V4 => {
+                self.quota_lets_retain(message) && eviction::may_retain(self, message)
+            }
         }
     }
 
@@ -28,7 +30,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_retained(self, published, replaced.freed_memory),
             Rules::V2 => v2::admit_retained(self, published, user, replaced.size),
-            Rules::V3 => {
+            Rules::V3 | Rules::V4 => {
                 self.quota_takes_retained(published, user, replaced.size)
                     && eviction::admit_retained(self, published, user, replaced.size)
             }
@@ -40,7 +42,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_record(self, bytes),
             Rules::V2 => v2::admit_record(self, bytes, exempt),
-            Rules::V3 => {
+            Rules::V3 | Rules::V4 => {
                 self.quota_takes_record(bytes) && eviction::admit_record(self, bytes, exempt)
             }
         }
@@ -52,7 +54,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_record(self, size.memory),
             Rules::V2 => v2::admit_import(self, size, fixed_bytes),
-            Rules::V3 => eviction::admit_import(self, size, fixed_bytes),
+            Rules::V3 | Rules::V4 => eviction::admit_import(self, size, fixed_bytes),
         }
     }
 
@@ -61,7 +63,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_will(self, bytes),
             Rules::V2 => v2::admit_will(self, bytes),
-            Rules::V3 => eviction::admit_will(self, bytes),
+            Rules::V3 | Rules::V4 => eviction::admit_will(self, bytes),
         }
     }
 
@@ -69,27 +71,27 @@ impl Machine {
     pub(crate) fn admit_entry(&mut self, id: SessionId, published: &Published) -> bool {
         let session = &*self.state.sessions[&id];
         let backlog = &session.backlog;
-        if self.state.limits.is_session_full(backlog.entries.len(), backlog.bytes) {
+        if backlog.is_full(&self.state.limits) && !self.is_admitted {
             return false;
         }
         match self.rules {
             Rules::V1 => v1::admit_entry(self, session, published),
             Rules::V2 => v2::admit_entry(self, id, published),
-            Rules::V3 => eviction::admit_entry(self, id, published),
+            Rules::V3 | Rules::V4 => eviction::admit_entry(self, id, published),
         }
     }
 
     /// Whether a backlog would keep a message that the store holds, and still have space for more.
     pub(crate) fn can_adopt(&self, id: SessionId) -> bool {
         let session = &*self.state.sessions[&id];
-        let backlog = &session.backlog;
-        if self.state.limits.is_session_full(2 * backlog.entries.len(), 2 * backlog.bytes) {
+        let held = session.backlog.firm();
+        if self.state.limits.is_session_full(2 * held.messages as usize, 2 * held.bytes) {
             return false;
         }
         match self.rules {
             Rules::V1 => v1::can_adopt(self, session),
             Rules::V2 => v2::can_adopt(self, session),
-            Rules::V3 => eviction::can_adopt(self, session),
+            Rules::V3 | Rules::V4 => eviction::can_adopt(self, session),
         }
     }
 }

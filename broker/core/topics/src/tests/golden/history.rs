@@ -64,6 +64,9 @@ impl History {
             if rules >= Rules::V3 && phase == 2 * upgrade_phase {
                 history.replay.run(Command::UseRules3);
             }
+            if rules >= Rules::V4 && phase == 3 * upgrade_phase {
+                history.replay.run(Command::UseRules4);
+            }
             history.run_phase();
         }
         assert_eq!(history.replay.machine.rules(), rules);

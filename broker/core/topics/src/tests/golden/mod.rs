@@ -2,8 +2,8 @@
 //! released version of the rules must give the same snapshots forever.
 //!
 //! Each line of a `.txt` file describes one seeded history. The code of release 0.1.4 wrote
-//! `rules-1.txt` and `rules-2.txt`, and that of 0.1.5 `rules-3.txt`. Never change a line: a changed
-//! rule needs a new version.
+//! `rules-1.txt` and `rules-2.txt`, that of 0.1.5 `rules-3.txt`, and that of 0.1.9 `rules-4.txt`.
+//! Never change a line: a changed rule needs a new version.
 
 mod history;
 mod replay;
@@ -27,6 +27,11 @@ fn logs_under_the_second_rules_give_the_released_snapshots() {
 #[test]
 fn logs_under_the_third_rules_give_the_released_snapshots() {
     compare(Rules::V3, include_str!("rules-3.txt"));
+}
+
+#[test]
+fn logs_under_the_fourth_rules_give_the_released_snapshots() {
+    compare(Rules::V4, include_str!("rules-4.txt"));
 }
 
 fn compare(rules: Rules, expected: &str) {

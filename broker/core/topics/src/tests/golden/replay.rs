@@ -45,7 +45,12 @@ impl Replay {
 
     pub fn append(&mut self, content: Content) {
         self.log.add((self.now_ms, fingerprint(&content)));
-        let record = Record { offset: self.machine.offset(), time_ms: self.now_ms, content };
+        let record = Record {
+            offset: self.machine.offset(),
+            time_ms: self.now_ms,
+            content,
+            is_admitted: false,
+        };
         let mut effects = Vec::new();
         self.machine.apply(record, &mut |effect| effects.push(effect)).unwrap();
         for effect in effects {
@@ -95,6 +100,7 @@ impl Replay {
             Event::StaleIds(range) => self.effects.add(range),
             Event::Ended(_) => _ = self.connections.remove(&id),
             Event::Opened { .. }
+            | Event::Kept(_)
             | Event::Retained(_)
             | Event::Acknowledged(_)
             | Event::Received(_)
