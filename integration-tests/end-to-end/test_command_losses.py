@@ -6,6 +6,7 @@ import signal
 import socket
 import subprocess
 
+import pika
 from harness import TIMEOUT_SECONDS, binary, eventually, stop
 from queue_setup import QueueTest
 
@@ -120,6 +121,14 @@ class Publishes(CommandTest):
         self.assertIn("2 messages were dropped", self.shell("b publish --exchange amq.direct a b", 1).stderr)
         allowed = self.shell("seq 40 | b publish --exchange amq.direct --allow-unroutable --json")
         self.assertEqual(json.loads(allowed.stdout)["unrouted"], 40)
+
+    def test_an_exclusive_queue_is_a_target(self):
+        with pika.BlockingConnection(pika.URLParameters(self.cluster.broker(1).amqp_url)) as connection:
+            channel = connection.channel()
+            for name in ("", "named"):
+                queue = channel.queue_declare(name, exclusive=True).method.queue
+                self.shell(f"echo hello | b publish --queue {queue}")
+                self.assertEqual(channel.basic_get(queue)[2], b"hello")
 
     def test_a_reply_queue_is_a_target(self):
         command = self.command("consume", "--reply-queue", "--count=1")

@@ -10,6 +10,8 @@ use crate::outcome::Failure;
 
 /// How long a new exchange may take to reach the broker that answers.
 const EXCHANGE_WAIT: Duration = Duration::from_secs(1);
+/// A missing queue is reported at once. The answer for another may wait for a hung ZooKeeper.
+const QUEUE_WAIT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn check_queue(client: &Client, queue: &QueueName) -> Result<(), Failure> {
@@ -17,7 +19,10 @@ pub(super) async fn check_queue(client: &Client, queue: &QueueName) -> Result<()
     if reply::is_reserved(queue.as_str()) {
         return Ok(());
     }
-    match client.queue_condition(queue).await {
+    let Ok(answer) = tokio::time::timeout(QUEUE_WAIT, client.queue_condition(queue)).await else {
+        return Ok(());
+    };
+    match answer {
         // A user that may only publish learns the truth from its first message.
         Ok(_) | Err(QueryError::Refused { code: ErrorCode::AccessRefused, .. }) => Ok(()),
         Err(error) => Err(error.into()),
