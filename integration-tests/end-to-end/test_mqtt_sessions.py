@@ -261,6 +261,18 @@ class CappedFailover(SessionTest):
         self.assertEqual(confirms[0::2], [True] * 3 + [False] * 5)
         self.assertEqual(confirms[1::2], [True] * 8)
 
+    def test_a_new_leader_does_not_confirm_the_resend_of_a_refused_message(self) -> None:
+        def send() -> None:
+            self.cli("publish", "--exchange=amq.topic", "--key=news", "--producer=p", "--next=1", "on")
+
+        self.cli("operator-policy", "set", "cap", ".*", "--max-length=1", "--overflow=reject-publish")
+        self.leave_session("full")
+        self.cli("publish", "--exchange=amq.topic", "--key=news", "fills the session")
+        self.assertRaisesRegex(AssertionError, "length limit", send)
+        leader = eventually("it has a leader", lambda: self.cli("queue", "describe", LOG)["leader"])
+        self.cluster.wait_for_restart(self.cluster.kill(leader))
+        self.assertRaisesRegex(AssertionError, "length limit", send)
+
 
 class TwoBrokers(SessionTest):
     brokers = 2
