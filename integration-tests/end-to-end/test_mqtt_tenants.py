@@ -1,10 +1,12 @@
 """The MQTT state of several virtual hosts, which share one broker's memory."""
 
+import itertools
 import json
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
+import pika
 from harness import eventually
 from mqtt_client import MqttClient
 from rules.broker import ADMIN, PASSWORD, Broker
@@ -31,28 +33,27 @@ class Tenants(unittest.TestCase):
         return {row["vhost"]: row for row in rows}
 
     def test_bursts_from_amqp_lose_nothing_below_the_budget_and_stop_at_it(self):
-        devices, channels = 10, []
+        channels = []
         for vhost in ("a", "b", "c", "d"):
-            client = self.client(vhost)
-            # Each group has its own entry in the backlog, as a device would.
-            for number in range(devices):
-                client.subscribe(f"$share/{number}{'x' * 10_000}/news")
-            client.close()
+            self.client(vhost).subscribe("news")
             channels.append(self.enterContext(self.broker.amqp(ADMIN, vhost)).channel())
             channels[-1].tx_select()
+        retained = pika.BasicProperties(headers={"x-mqtt-retain": True})
 
-        def burst(count):
-            for channel in channels * count:
-                channel.basic_publish("amq.topic", "news", b"")
+        def burst(numbers):
+            """Each message retains a topic, which takes about 460 bytes of memory."""
+            for channel, number in itertools.product(channels, numbers):
+                channel.basic_publish("amq.topic", f"{number:0250}", b"on", retained)
             with ThreadPoolExecutor() as threads:
                 list(threads.map(lambda it: it.tx_commit(), channels))
             for vhost in ("a", "b", "c", "d"):
                 self.broker.api("GET", f"bellwether/sessions/{vhost}")
             return list(self.totals().values())
 
-        totals = burst(25)
-        self.assertEqual([row["pending"] for row in totals], [25 * devices] * 4, totals)
-        totals = burst(100)
+        for end in range(2_000, 8_001, 2_000):
+            totals = burst(range(end - 2_000, end))
+            self.assertEqual([row["retained"] for row in totals], [end] * 4, totals)
+        totals = burst(range(8_000, 11_000))
         self.assertTrue(0.9 < sum(row["bytes"] for row in totals) / BUDGET < 1.01, totals)
 
     def test_the_sum_is_bounded_without_a_loss_and_freed_space_returns(self):
