@@ -8,6 +8,7 @@ mod commands;
 mod connect_url;
 #[cfg(test)]
 mod deployment;
+mod descendants;
 #[cfg(test)]
 mod documentation;
 mod escape;

@@ -10,7 +10,7 @@
 //! | Make a request | [`Client::request`], [`Delivery::reply`] |
 //! | Read a stream | [`Client::reader`] |
 //! | Check its health | [`Client::state`], [`Client::events`], [`Client::counters`], [spans](#tracing) |
-//! | Test without a cluster | [`Delivery::mock`] |
+//! | Test without a cluster | [`Delivery::mock`], [`Client::mock`] |
 //! | Shut down | [`Worker::until`], then [`Client::close`] |
 //!
 //! Tools for operators find their types in [`admin`] and [`stats`].
@@ -106,6 +106,7 @@ pub mod leftovers;
 mod link;
 mod login;
 mod message;
+mod mock;
 mod operations;
 pub(crate) mod owned_queue;
 mod parameters;
@@ -153,6 +154,8 @@ pub use bellwether_protocol::stream::{InvalidPosition, StreamPosition};
 #[doc(no_inline)]
 pub use bytes::Bytes;
 pub use client::{Client, ClientBuilder, Declared, Described, EphemeralQueue};
+#[doc(hidden)]
+pub use consumer::HandlerLimit;
 pub use consumer::{
     Consumer, ConsumerBuilder, Delivery, MockOutcome, Puller, Settled, Verdict, Worker,
     WorkerSummary,
@@ -162,6 +165,7 @@ pub use error::{
     InvalidName, Outcome, ProducerError, PublishError, PurgeError, QueryError, SettleError,
 };
 pub use message::{InvalidMessage, Message};
+pub use mock::MockBroker;
 pub use monitor::{ConnectionState, Counters, Event, Events};
 pub use producer::{Confirmation, Producer, ProducerBuilder, Receipt};
 pub use properties::MessageProperties;

@@ -255,12 +255,17 @@ impl Message {
         Ok(self)
     }
 
-    /// Replaces all headers. What [`Message::with_properties`] has set is kept.
+    /// Replaces all headers. What [`Message::with_properties`] and
+    /// [`Message::with_deduplication_key`] have set is kept, unless `headers` sets it too.
     ///
     /// # Errors
     /// Fails if the headers are too large or too deeply nested.
     pub fn with_headers(mut self, mut headers: Headers) -> Result<Message, InvalidMessage> {
-        keep_properties(all_headers(self.headers.as_ref())?, &mut headers);
+        let mut old = all_headers(self.headers.as_ref())?;
+        if let Some((name, key)) = old.0.remove_entry(KEY_HEADER) {
+            headers.0.entry(name).or_insert(key);
+        }
+        keep_properties(old, &mut headers);
         self.headers = Some(headers.encode()?);
         Ok(self)
     }

@@ -82,6 +82,10 @@ impl OwnedQueue {
         &self.name
     }
 
+    pub(crate) fn link(&self) -> &Arc<Link> {
+        &self.link
+    }
+
     /// The broker that holds the queue.
     pub(crate) fn target(&self) -> Target {
         Target::Broker(self.link.broker_address())

@@ -245,6 +245,7 @@ fn effect(request: &Request) -> Effect<'_> {
         | Request::Extend(_)
         | Request::Release(_)
         | Request::DeclareExclusive
+        | Request::BrokerStop { .. }
         | Request::ListPolicies
         | Request::Partitions(_)
         | Request::ListExchanges

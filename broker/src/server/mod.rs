@@ -147,7 +147,11 @@ async fn serve(
         process.health.raise(HealthIssue::Stopping);
         frontends.sessions.store_waiting_publishes().await;
         let timeout = process.live.config.borrow().timing.drain_timeout;
-        tokio::join!(drain(&cluster.shards, timeout), frontends.links.close(timeout));
+        tokio::join!(
+            drain(&cluster.shards, timeout),
+            frontends.links.close(timeout),
+            frontends.native.stop_notice.announce(timeout / 2),
+        );
     }
     frontends.sessions.close_connections().await;
     if session_end.is_none() {

@@ -67,7 +67,8 @@ pub struct ConsumeArgs {
     reply: Option<String>,
     /// Run this shell command for each message, with the body (or, with --json, the JSON object) on
     /// standard input. Exit code 0 acknowledges the message; any other requeues it after a growing
-    /// pause. Without --follow, five failures in a row end the command
+    /// pause, with the exit code and the last line of standard error as its failure reason. Without
+    /// --follow, five failures in a row end the command
     #[arg(long, value_name = "CMD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     exec: Option<String>,
     /// Kill an --exec command that has run for this long, and requeue its message; 0s for no limit
@@ -232,9 +233,10 @@ impl Writer<'_> {
         while self.left() > 0 {
             let batch = if let Some(worker) = &mut worker {
                 let Some(batch) = self.batch(client, consumer).await? else { return Ok(()) };
-                // After an error, closing the consumer requeues the message.
-                if !worker.process(&self.input(&batch[0])).await? {
+                let succeeded = worker.process(&batch[0], &self.input(&batch[0])).await;
+                if !matches!(succeeded, Ok(true)) {
                     settles.track(consumer.requeue_all(batch)).await;
+                    succeeded?;
                     continue;
                 }
                 batch

@@ -35,6 +35,9 @@ const FURTHER_OPTIONS: [(&str, &str); 10] = [
     (key::CACHE_TTL, "cache TTL"),
 ];
 
+const CONSUMER_TIMEOUT_SCOPE: &str =
+    " (of native consumers, only for workers and `consume --exec`)";
+
 /// A queue's statistics, or why they are unknown.
 type Stats = Result<QueueStats, String>;
 
@@ -101,7 +104,9 @@ fn further_rows(stats: &Stats) -> Vec<(&'static str, String)> {
     let options = FURTHER_OPTIONS.into_iter().filter_map(|(key, label)| {
         let duration = effective[key].as_u64().map(|ms| DurationArg::from_millis(ms).to_string());
         let flag = effective[key].as_bool().map(|flag| flag.to_string());
-        Some((label, duration.or(flag).or(effective[key].as_str().map(str::to_owned))?))
+        let value = duration.or(flag).or(effective[key].as_str().map(str::to_owned))?;
+        let scope = if key == key::CONSUMER_TIMEOUT { CONSUMER_TIMEOUT_SCOPE } else { "" };
+        Some((label, value + scope))
     });
     let size = effective[key::CACHE_SIZE].as_u64().map(|keys| ("cache size", grouped(keys)));
     let figures = deduplication_stats(stats).into_iter().flat_map(|it| {

@@ -5,10 +5,15 @@ use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use bellwether_client::{Delivery, HandlerLimit};
+use rustix::process::Signal;
 use tokio::io::AsyncWriteExt as _;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
+use super::error_tail::ErrorTail;
+use crate::descendants::{send, with_descendants};
 use crate::outcome::Failure;
+use crate::values::DurationArg;
 
 /// The pause after a failure. It doubles with each further failure in a row, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -22,29 +27,43 @@ const CANNOT_START: [i32; 2] = [126, 127];
 pub struct Worker<'a> {
     command: &'a str,
     follow: bool,
+    limit: HandlerLimit,
     failures: u32,
 }
 
 impl<'a> Worker<'a> {
-    pub fn new(command: &'a str, follow: bool) -> Worker<'a> {
-        Worker { command, follow, failures: 0 }
+    pub fn new(command: &'a str, follow: bool, limit: HandlerLimit) -> Worker<'a> {
+        Worker { command, follow, limit, failures: 0 }
     }
 
-    /// Runs the command on one message, and returns whether it succeeded. A failure returns only
-    /// after a pause, because the requeued message comes back at once.
+    /// Runs the command on one message, and returns whether it succeeded. The delivery gets the
+    /// reason of a failure. A failure returns only after a pause, because the requeued message comes
+    /// back at once.
     ///
     /// # Errors
     /// If the command cannot start or keeps failing. The caller must requeue the message.
-    pub async fn process(&mut self, input: &[u8]) -> Result<bool, Failure> {
-        let status = run(self.command, input).await.map_err(|error| {
+    pub async fn process(&mut self, delivery: &Delivery, input: &[u8]) -> Result<bool, Failure> {
+        let errors = ErrorTail::default();
+        let ending = run(self.command, input, &self.limit, &errors).await.map_err(|error| {
             Failure::NotDone(format!("cannot run the --exec command with /bin/sh: {error}"))
         })?;
-        if status.success() {
-            self.failures = 0;
-            return Ok(true);
+        let (code, status) = match ending {
+            Ending::Exited(status) if status.success() => {
+                self.failures = 0;
+                return Ok(true);
+            }
+            Ending::Exited(status) => match status.code() {
+                Some(code) => (Some(code), format!("exit code {code}")),
+                None => (None, status.to_string()),
+            },
+            Ending::TimedOut(limit) => (None, format!("killed after {}", DurationArg(limit))),
+        };
+        match errors.last_line() {
+            Some(line) => delivery.set_failure_reason(format_args!("{status}: {line}")),
+            None => delivery.set_failure_reason(&status),
         }
         self.failures = self.failures.saturating_add(1);
-        if status.code().is_some_and(|code| CANNOT_START.contains(&code)) {
+        if code.is_some_and(|code| CANNOT_START.contains(&code)) {
             return Err(Failure::NotDone(format!(
                 "the --exec command was not found or is not executable ({status}); the message \
                  was requeued"
@@ -64,10 +83,38 @@ impl<'a> Worker<'a> {
     }
 }
 
+enum Ending {
+    Exited(ExitStatus),
+    TimedOut(Duration),
+}
+
 /// Runs `command` with `input` on its standard input. Dropping the future kills the shell.
-async fn run(command: &str, input: &[u8]) -> io::Result<ExitStatus> {
+async fn run(
+    command: &str,
+    input: &[u8],
+    limit: &HandlerLimit,
+    errors: &ErrorTail,
+) -> io::Result<Ending> {
     let mut shell = Command::new("/bin/sh");
-    let mut child = shell.args(["-c", command]).stdin(Stdio::piped()).kill_on_drop(true).spawn()?;
+    shell.args(["-c", command]).stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut child = shell.spawn()?;
+    let forwarded = errors.forward(child.stderr.take().expect("standard error is piped"));
+    let ending = tokio::select! {
+        status = feed(&mut child, input) => Ending::Exited(status?),
+        limit = limit.reached() => Ending::TimedOut(limit),
+    };
+    if let Ending::TimedOut(_) = ending {
+        // What hangs is usually a program that the shell has started.
+        let family = with_descendants(child.id().map(u32::cast_signed).into_iter().collect());
+        send(&family, Signal::KILL, |_| true);
+        child.wait().await?;
+    }
+    forwarded.await;
+    Ok(ending)
+}
+
+/// Writes `input` to the child, and waits for its end.
+async fn feed(child: &mut Child, input: &[u8]) -> io::Result<ExitStatus> {
     let mut stdin = child.stdin.take().expect("standard input is piped");
     let written = tokio::select! {
         written = stdin.write_all(input) => written,

@@ -116,7 +116,12 @@ pub async fn change(
     if json {
         return print_json(&json!({ kind: name, verb: changed }));
     }
-    let messages = counted(changed, "scheduled message", "scheduled messages");
+    let messages = match (change, holder) {
+        (Change::Release, Holder::Queue(_)) => {
+            counted(changed, "waiting message", "waiting messages")
+        }
+        _ => counted(changed, "scheduled message", "scheduled messages"),
+    };
     print_line(&format!("{verb} {messages} of {kind} {name}"))
 }
 

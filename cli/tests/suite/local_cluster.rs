@@ -342,6 +342,22 @@ async fn consume_exec_acks_only_what_its_command_has_processed() {
     let (code, printed, errors) =
         run(&["consume", "jobs", "--count", "2", "--exec", fails_once]).await;
     assert_eq!((code, printed.as_str()), (Some(0), "aab"), "{errors}");
+
+    // The output is read to its end, which a surviving `sleep` would hold up.
+    let typed = ["publish", "--queue", "jobs", "--content-type", "application/json", "[1]"];
+    assert_eq!(run(&typed).await.0, Some(0));
+    let hangs_once = r#"test -e "$TMPDIR/hung" || { touch "$TMPDIR/hung"; sleep 600; }; cat"#;
+    let limited = ["consume", "jobs", "--count=1", "--json", "--exec-timeout=2s", "--exec"];
+    let (code, printed, errors) = run(&[&limited[..], &[hangs_once]].concat()).await;
+    assert!(code == Some(0) && errors.contains("killed after 2s"), "{errors}");
+    assert!(printed.contains(r#""x-failure-reason":"killed after 2s""#), "{printed}");
+
+    assert_eq!(run(&["publish", "--queue", "jobs", "c"]).await.0, Some(0));
+    let (_, _, errors) =
+        run(&["consume", "jobs", "--exec", "printf 'one\\ntwo\\n\\n' >&2; exit 127"]).await;
+    assert!(errors.starts_with("one\ntwo\n"), "{errors}");
+    let printed = run(&["consume", "jobs", "--json"]).await.1;
+    assert!(printed.contains(r#""x-failure-reason":"exit code 127: two""#), "{printed}");
     assert_eq!(run(&["consume", "jobs"]).await.1, "");
     dev.stop().await;
 }

@@ -105,7 +105,8 @@ impl Client {
         let asks = ProducerBuilder::new(Arc::clone(&self.cluster)).fail_fast().start();
         let producer = self.rpc.request_producer.get_or_init(asks).await;
         let producer = producer.map_err(|error| unavailable(error.to_string()))?;
-        let replies = self.rpc.replies.get_or_init(ReplyQueue::start(&self.cluster)).await;
+        let starting = ReplyQueue::start(&self.cluster, Arc::downgrade(&self.rpc));
+        let replies = self.rpc.replies.get_or_init(starting).await;
         Ok((producer, replies.map_err(|error| unavailable(error.to_string()))?))
     }
 }

@@ -2,19 +2,21 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bellwether_protocol::client::Settlement;
+use bellwether_protocol::client::{Failure, Settlement};
 use bellwether_protocol::headers::{Headers, InvalidHeaders};
 use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_protocol::message::{Message, MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Sleep;
 
+use super::disposition::Disposition;
 use super::inbox::Inbox;
 use super::mock::MockOutcome;
 use super::settles::Ticket;
@@ -53,6 +55,8 @@ pub struct Delivery {
     message: Message,
     /// Atomic because a worker settles a delivery that its handler may still share.
     settled: AtomicBool,
+    /// Set once, so that a delivery without a failure takes no lock.
+    failure: OnceLock<Box<Mutex<Failure>>>,
     /// Tells the record of deduplication marks that the application holds the message.
     _held: Option<Arc<()>>,
 }
@@ -72,7 +76,14 @@ impl std::fmt::Debug for Delivery {
 impl Delivery {
     pub(super) fn new(origin: Arc<RunMetadata>, offset: Offset, message: Message) -> Delivery {
         let _held = message.headers.as_ref().and_then(|it| origin.inbox.received.add_marks(it));
-        Delivery { origin, offset, message, settled: AtomicBool::new(false), _held }
+        Delivery {
+            origin,
+            offset,
+            message,
+            settled: AtomicBool::new(false),
+            failure: OnceLock::new(),
+            _held,
+        }
     }
 
     /// The message body.
@@ -211,10 +222,29 @@ impl Delivery {
             mock.record(settlement);
             return Settled::new(inbox, None, 0);
         }
-        match inbox.settle(self.origin.serial, settlement, self.offset) {
+        match inbox.settle(self.origin.serial, self.disposition(settlement), self.offset) {
             Some(ticket) => Settled::new(inbox, Some(ticket), 0),
             None => Settled::new(inbox, None, 1),
         }
+    }
+
+    pub(super) fn update_failure(&self, change: impl FnOnce(&mut Failure)) {
+        let mut failure = self.failure.get_or_init(Box::default).lock();
+        change(&mut failure);
+        if let Some(mock) = &self.origin.mock {
+            mock.record_failure(failure.clone());
+        }
+    }
+
+    /// The disposition of a reject or a requeue, if the application has described the failure.
+    pub(super) fn disposition_with_failure(&self, settlement: Settlement) -> Option<Disposition> {
+        let has_failed = matches!(settlement, Settlement::Reject | Settlement::Return);
+        let failure = self.failure.get().filter(|_| has_failed)?.lock().clone();
+        Some(Disposition { settlement, to: None, failure: Some(Box::new(failure)) })
+    }
+
+    fn disposition(&self, settlement: Settlement) -> Disposition {
+        self.disposition_with_failure(settlement).unwrap_or_else(|| settlement.into())
     }
 
     /// Whether `inbox` made this delivery. Another consumer may hold the same offsets of a
@@ -239,7 +269,10 @@ impl Drop for Delivery {
         if !*self.settled.get_mut() {
             match &self.origin.mock {
                 Some(mock) => mock.record(Settlement::Return),
-                None => self.origin.inbox.requeue_dropped(self.origin.serial, self.offset),
+                None => {
+                    let requeue = self.disposition(Settlement::Return);
+                    self.origin.inbox.requeue_dropped(self.origin.serial, requeue, self.offset);
+                }
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The disposition of settled messages, and how many fit in one frame.
 
-use bellwether_protocol::client::{MOVE_MESSAGES_MAX, Settlement};
+use bellwether_protocol::client::{Failure, MOVE_MESSAGES_MAX, Settlement};
 use bellwether_protocol::ids::OffsetRange;
 use bellwether_protocol::names::QueueName;
 
@@ -10,15 +10,23 @@ pub(crate) struct Disposition {
     pub(crate) settlement: Settlement,
     /// The target queue of a move.
     pub(crate) to: Option<QueueName>,
+    pub(crate) failure: Option<Box<Failure>>,
 }
 
 impl From<Settlement> for Disposition {
     fn from(settlement: Settlement) -> Disposition {
-        Disposition { settlement, to: None }
+        Disposition { settlement, to: None, failure: None }
     }
 }
 
 impl Disposition {
+    /// The same requeue without its chosen delay, if it has one.
+    pub(crate) fn without_delay(&self) -> Option<Disposition> {
+        let mut plain = self.clone();
+        plain.failure.as_mut()?.retry_after_ms.take()?;
+        (self.settlement == Settlement::Return).then_some(plain)
+    }
+
     /// Splits `range` into parts that each fit in one frame.
     pub(crate) fn parts(&self, range: OffsetRange) -> impl Iterator<Item = OffsetRange> + use<> {
         let most = self.messages_max();

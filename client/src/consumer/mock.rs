@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_protocol::client::Settlement;
+use bellwether_protocol::client::{Failure, Settlement};
 use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_protocol::message::{self, MessageBlock};
 use bellwether_protocol::names::RoutingKey;
@@ -22,6 +22,7 @@ pub struct MockOutcome(Arc<Mutex<Recorded>>);
 struct Recorded {
     verdict: Option<Verdict>,
     reply: Option<Message>,
+    failure: Failure,
 }
 
 impl Delivery {
@@ -75,6 +76,22 @@ impl MockOutcome {
     #[must_use]
     pub fn reply(&self) -> Option<Delivery> {
         self.0.lock().reply.clone().map(|reply| Delivery::mock(reply).0)
+    }
+
+    /// What the code has passed to [`Delivery::set_failure_reason`].
+    #[must_use]
+    pub fn failure_reason(&self) -> Option<String> {
+        self.0.lock().failure.reason.clone()
+    }
+
+    /// What the code has passed to [`Delivery::set_retry_delay`].
+    #[must_use]
+    pub fn retry_delay(&self) -> Option<Duration> {
+        self.0.lock().failure.retry_after_ms.map(Duration::from_millis)
+    }
+
+    pub(super) fn record_failure(&self, failure: Failure) {
+        self.0.lock().failure = failure;
     }
 
     pub(crate) fn record_reply(&self, reply: Message) {

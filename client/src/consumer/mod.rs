@@ -4,6 +4,8 @@ mod delivery;
 mod delivery_order;
 mod disposition;
 mod driver;
+mod failure;
+mod handler_limit;
 mod inbox;
 mod mock;
 mod mover;
@@ -25,6 +27,7 @@ use bellwether_protocol::names::QueueName;
 use futures::Stream;
 
 pub use delivery::{Delivery, Settled};
+pub use handler_limit::HandlerLimit;
 pub use mock::MockOutcome;
 pub use mover::Mover;
 pub use puller::Puller;
@@ -174,6 +177,7 @@ impl ConsumerBuilder {
         // From here on, dropping this future closes the consumer.
         let consumer = Consumer {
             inbox: Arc::clone(&inbox),
+            cluster: Arc::clone(&self.cluster),
             queue: queue.clone(),
             has_default_prefetch: self.prefetch.is_none(),
             yielder: Yielder::default(),
@@ -222,6 +226,7 @@ impl ConsumerBuilder {
 #[derive(Debug)]
 pub struct Consumer {
     inbox: Arc<Inbox>,
+    cluster: Arc<Cluster>,
     queue: QueueName,
     has_default_prefetch: bool,
     yielder: Yielder,
@@ -246,6 +251,14 @@ impl Consumer {
     /// Configures a [`Worker`], which calls a handler for each delivery.
     pub fn worker<'a>(self) -> Worker<'a> {
         Worker::new(self)
+    }
+
+    /// The limit of [`Worker::handler_timeout`], for a loop of the caller's own. This is not part of
+    /// the supported API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn handler_limit(&self, own: Option<Duration>) -> HandlerLimit {
+        HandlerLimit::new(own, Arc::clone(&self.cluster), self.queue.clone())
     }
 
     /// Waits for the next delivery, or returns `None` once the stream has ended. Equivalent to
@@ -314,7 +327,10 @@ impl Consumer {
         to: impl AsRef<str>,
     ) -> Result<Settled, InvalidName> {
         let to = Some(QueueName::new(to)?);
-        Ok(self.settle_all(&Disposition { settlement: Settlement::Move, to }, deliveries))
+        Ok(self.settle_all(
+            &Disposition { settlement: Settlement::Move, to, failure: None },
+            deliveries,
+        ))
     }
 
     /// Extends the ack deadline of all the deliveries or of none. See [`Delivery::extend`].
@@ -344,11 +360,22 @@ impl Consumer {
         disposition: &Disposition,
         deliveries: impl IntoIterator<Item = Delivery>,
     ) -> Settled {
-        let place = |one: Delivery| one.belongs_to(&self.inbox).then(|| one.into_key());
-        let places: Vec<_> = deliveries.into_iter().map(place).collect();
-        let others = places.iter().filter(|place| place.is_none()).count() as u64;
-        let (tickets, stale) = self.inbox.settle_all(disposition, places.into_iter().flatten());
-        Settled::of_many(Arc::clone(&self.inbox), tickets, stale + others)
+        let (mut places, mut tickets, mut stale) = (Vec::new(), Vec::new(), 0);
+        for delivery in deliveries {
+            if !delivery.belongs_to(&self.inbox) {
+                stale += 1;
+            } else if let Some(own) = delivery.disposition_with_failure(disposition.settlement) {
+                let (generation, offset) = delivery.into_key();
+                let ticket = self.inbox.settle(generation, own, offset);
+                stale += u64::from(ticket.is_none());
+                tickets.extend(ticket);
+            } else {
+                places.push(delivery.into_key());
+            }
+        }
+        let (shared, missing) = self.inbox.settle_all(disposition, places.into_iter());
+        tickets.extend(shared);
+        Settled::of_many(Arc::clone(&self.inbox), tickets, stale + missing)
     }
 
     /// Ends the stream of deliveries, and releases these at no attempt, along with the messages

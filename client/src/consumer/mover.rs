@@ -79,8 +79,11 @@ impl Mover {
         to: impl AsRef<str>,
         moved: &mut u64,
     ) -> Result<(), MoveFailure> {
-        let disposition =
-            Disposition { settlement: Settlement::Move, to: Some(QueueName::new(to)?) };
+        let disposition = Disposition {
+            settlement: Settlement::Move,
+            to: Some(QueueName::new(to)?),
+            failure: None,
+        };
         let chosen: Ranges =
             offsets.into_iter().map(|offset| single_offset(Offset(offset))).collect();
         for ranges in frames(chosen.into_vec()) {

@@ -8,20 +8,23 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::future::{Future, pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bellwether_protocol::client::Settlement;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span};
 
-use super::{Consumer, Delivery, Settled};
+use super::{Consumer, Delivery, HandlerLimit, Settled};
 use crate::error::{ConsumeError, SettleError};
 use crate::producer::as_own_sender;
-use crate::runtime::Yielder;
+use crate::runtime::{FOREVER, Yielder};
 use crate::spans;
 
 /// With this many settles unconfirmed, a worker starts no more handlers.
@@ -40,7 +43,8 @@ pub enum Verdict {
     Reject,
 }
 
-/// What a [`Worker`] did. Every message that a handler finished is in exactly one count.
+/// What a [`Worker`] did. Every message that a handler got is in exactly one of the first four
+/// counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WorkerSummary {
@@ -52,6 +56,8 @@ pub struct WorkerSummary {
     pub rejected: u64,
     /// Settles that failed or whose outcome is unknown. Their messages may be redelivered.
     pub unconfirmed: u64,
+    /// Handlers that were ended at a time limit. Their messages were requeued.
+    pub timed_out: u64,
 }
 
 type Panic = Box<dyn Any + Send>;
@@ -85,6 +91,8 @@ pub struct Worker<'a> {
     stop: BoxFuture<'a, ()>,
     on_settle_error: SettleErrorCallback<'a>,
     on_panic: Option<Verdict>,
+    handler_timeout: Option<Duration>,
+    shutdown_timeout: Option<Duration>,
 }
 
 impl std::fmt::Debug for Worker<'_> {
@@ -108,6 +116,8 @@ impl<'a> Worker<'a> {
             stop: Box::pin(pending()),
             on_settle_error: Box::new(log),
             on_panic: None,
+            handler_timeout: None,
+            shutdown_timeout: None,
         }
     }
 
@@ -127,6 +137,23 @@ impl<'a> Worker<'a> {
         self.stop = Box::pin(async move {
             stop.await;
         });
+        self
+    }
+
+    /// Ends a handler that has run for `limit`: drops its future, and requeues its message, which
+    /// counts as an attempt. The time in the prefetch buffer does not count, and zero means no limit.
+    /// Default: the queue's consumer timeout, from its arguments or its policy, if it has one.
+    ///
+    /// A handler can be ended only while it waits, not while it blocks the thread.
+    pub fn handler_timeout(mut self, limit: Duration) -> Self {
+        self.handler_timeout = Some(limit);
+        self
+    }
+
+    /// Gives the running handlers `limit` to finish once the worker shuts down, and then ends them
+    /// as [`handler_timeout`](Self::handler_timeout) does. Default: no limit.
+    pub fn shutdown_timeout(mut self, limit: Duration) -> Self {
+        self.shutdown_timeout = Some(limit);
         self
     }
 
@@ -170,7 +197,15 @@ impl<'a> Worker<'a> {
         self,
         mut handler: impl FnMut(Arc<Delivery>) -> F,
     ) -> Result<WorkerSummary, ConsumeError> {
-        let Worker { mut consumer, concurrency, mut stop, on_settle_error, on_panic } = self;
+        let Worker { mut consumer, concurrency, mut stop, on_settle_error, on_panic, .. } = self;
+        let limits = Limits {
+            handler: consumer.handler_limit(self.handler_timeout),
+            shutdown: CancellationToken::new(),
+        };
+        let mut cut_off = pin!(async {
+            sleep(self.shutdown_timeout.unwrap_or(FOREVER).min(FOREVER)).await;
+            limits.shutdown.cancel();
+        });
         let mut confirms = Confirms::new(on_settle_error);
         let mut running = FuturesUnordered::new();
         let mut ended = None;
@@ -184,21 +219,21 @@ impl<'a> Worker<'a> {
             tokio::select! {
                 biased;
                 Some((delivery, outcome)) = running.next() => {
-                    let verdict = match (outcome, on_panic) {
-                        (Ok(verdict), _) | (Err(_), Some(verdict)) => verdict,
-                        (Err(cause), None) => {
-                            consumer.inbox.stop();
-                            panic = Some(cause);
-                            Verdict::Requeue
-                        }
+                    let outcome = match (outcome, on_panic) {
+                        (Ending::Panicked(_), Some(verdict)) => Ending::Decided(verdict),
+                        (outcome, _) => outcome,
                     };
-                    confirms.settle(delivery, verdict);
+                    if let Some(cause) = confirms.settle(delivery, outcome) {
+                        consumer.inbox.stop();
+                        panic = Some(cause);
+                    }
                     yielder.between_messages().await;
                 }
                 () = &mut stop, if ended.is_none() => {
                     consumer.inbox.stop();
                     ended = Some(Ok(()));
                 }
+                () = &mut cut_off, if ended.is_some() && !limits.shutdown.is_cancelled() => {}
                 () = confirms.next(), if !confirms.pending.is_empty() => {}
                 next = consumer.next(), if ended.is_none() && has_room => match next {
                     Some(Ok(delivery)) => {
@@ -206,7 +241,7 @@ impl<'a> Worker<'a> {
                         let span = spans::of_handler(&consumer.queue, &delivery);
                         let call = AssertUnwindSafe(|| handler(Arc::clone(&delivery)));
                         let started = span.in_scope(|| catch_unwind(call));
-                        running.push(finish_handler(started, span, delivery));
+                        running.push(finish_handler(started, span, delivery, &limits));
                     }
                     Some(Err(error)) => ended = Some(Err(error)),
                     None => ended = Some(Ok(())),
@@ -218,7 +253,7 @@ impl<'a> Worker<'a> {
         if panic.is_some() {
             let finishing = async {
                 while let Some((delivery, outcome)) = running.next().await {
-                    confirms.settle(delivery, outcome.unwrap_or(Verdict::Requeue));
+                    confirms.settle(delivery, outcome);
                 }
             };
             if tokio::time::timeout(consumer.inbox.timeout(), finishing).await.is_err() {
@@ -239,25 +274,62 @@ impl<'a> Worker<'a> {
     }
 }
 
+/// What ends a handler early.
+struct Limits {
+    handler: HandlerLimit,
+    /// Cancelled when the shutdown's time is over.
+    shutdown: CancellationToken,
+}
+
+/// How a handler has ended.
+enum Ending {
+    Decided(Verdict),
+    Panicked(Panic),
+    /// The text names the limit.
+    TimedOut(String),
+}
+
 /// Awaits the future that a handler has returned, and records a failure in its span.
 async fn finish_handler(
     started: Result<impl Future<Output = Verdict>, Panic>,
     span: Span,
     delivery: Arc<Delivery>,
-) -> (Arc<Delivery>, Result<Verdict, Panic>) {
-    let outcome = match started {
+    limits: &Limits,
+) -> (Arc<Delivery>, Ending) {
+    let ending = match started {
         Ok(handler) => {
-            AssertUnwindSafe(as_own_sender(handler).instrument(span.clone())).catch_unwind().await
+            let handler = AssertUnwindSafe(as_own_sender(handler).instrument(span.clone()));
+            // Biased, so that a handler which never waits starts no timer.
+            tokio::select! {
+                biased;
+                result = handler.catch_unwind() => result.map_or_else(Ending::Panicked, Ending::Decided),
+                limit = limits.handler.reached() => {
+                    Ending::TimedOut(format!("the handler did not finish within {limit:?}"))
+                }
+                () = limits.shutdown.cancelled() => {
+                    Ending::TimedOut("the handler did not finish before its worker stopped".into())
+                }
+            }
         }
-        Err(panic) => Err(panic),
+        Err(panic) => Ending::Panicked(panic),
     };
-    match outcome {
-        Ok(Verdict::Ack) => {}
-        Ok(Verdict::Requeue) => spans::fail(&span, "the handler requeued the message"),
-        Ok(Verdict::Reject) => spans::fail(&span, "the handler rejected the message"),
-        Err(_) => spans::fail(&span, "the handler panicked"),
+    match &ending {
+        Ending::Decided(Verdict::Ack) => {}
+        Ending::Decided(Verdict::Requeue) => spans::fail(&span, "the handler requeued the message"),
+        Ending::Decided(Verdict::Reject) => spans::fail(&span, "the handler rejected the message"),
+        Ending::Panicked(panic) => {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+            delivery.set_failure_reason(format_args!("the handler panicked: {text}"));
+            spans::fail(&span, "the handler panicked");
+        }
+        Ending::TimedOut(why) => {
+            tracing::warn!(offset = delivery.offset(), "{why}; requeueing its message");
+            delivery.set_failure_reason(why);
+            spans::fail(&span, "the handler timed out");
+        }
     }
-    (delivery, outcome)
+    (delivery, ending)
 }
 
 /// The settles that await their confirm, and the counts of those that are resolved.
@@ -273,13 +345,23 @@ impl<'a> Confirms<'a> {
         Confirms { pending: VecDeque::new(), summary: WorkerSummary::default(), on_error }
     }
 
-    fn settle(&mut self, delivery: Arc<Delivery>, verdict: Verdict) {
+    /// Returns the handler's panic, if that is how it has ended.
+    fn settle(&mut self, delivery: Arc<Delivery>, ending: Ending) -> Option<Panic> {
+        let (verdict, panic) = match ending {
+            Ending::Decided(verdict) => (verdict, None),
+            Ending::Panicked(panic) => (Verdict::Requeue, Some(panic)),
+            Ending::TimedOut(_) => {
+                self.summary.timed_out += 1;
+                (Verdict::Requeue, None)
+            }
+        };
         let settled = delivery.settle(match verdict {
             Verdict::Ack => Settlement::Ack,
             Verdict::Requeue => Settlement::Return,
             Verdict::Reject => Settlement::Reject,
         });
         self.pending.push_back((delivery.offset(), verdict, settled));
+        panic
     }
 
     /// Waits for the outcome of the oldest settle, and records it. Cancel safe.

@@ -50,7 +50,7 @@ pub(crate) trait ConsumerHandler: Send + Sync + Debug {
 
     /// The broker reported a failure for settle frame `number`.
     fn on_settle_failed(
-        &self,
+        self: Arc<Self>,
         link: LinkId,
         handle: ConsumerHandle,
         number: u64,

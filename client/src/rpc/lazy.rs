@@ -31,8 +31,14 @@ impl<T: Terminable> LazyShared<T> {
         if let Some(here) = kept.as_ref().filter(|here| !here.has_ended()) {
             return Ok(Arc::clone(here));
         }
+        *kept = None;
         let made = Arc::new(make.await?);
         *kept = Some(Arc::clone(&made));
         Ok(made)
+    }
+
+    /// Lets go of an instance that has terminated, so that its last user drops it.
+    pub async fn discard_ended(&self) {
+        self.0.lock().await.take_if(|here| here.has_ended());
     }
 }

@@ -1,18 +1,21 @@
 //! The reply queue, and matching of replies to pending requests by correlation id.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use bellwether_protocol::client::{Request, StopStep};
 use bellwether_protocol::headers::HeaderValue;
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::lazy::Terminable;
-use super::{CORRELATION_ID, Reply};
+use super::{CORRELATION_ID, Reply, RpcState};
 use crate::cluster::Cluster;
 use crate::consumer::{Consumer, ConsumerBuilder, Delivery};
 use crate::error::ConsumeError;
+use crate::link::Answer;
 use crate::owned_queue::OwnedQueue;
 use crate::runtime::spawn_guarded;
 
@@ -21,6 +24,8 @@ use crate::runtime::spawn_guarded;
 struct Waiters {
     open: HashMap<String, oneshot::Sender<Reply>>,
     lost: bool,
+    /// The broker is stopping, so new requests need a queue on another broker.
+    is_retired: bool,
 }
 
 impl Waiters {
@@ -50,21 +55,31 @@ impl Terminable for ReplyQueue {
     /// Also checks the connection, which may close before the consumer notices. A request sent then
     /// would be processed and its reply lost.
     fn has_ended(&self) -> bool {
-        self.queue.lost_error().is_some() || self.waiters.lock().lost
+        let waiters = self.waiters.lock();
+        self.queue.lost_error().is_some() || waiters.lost || waiters.is_retired
     }
 }
 
 impl ReplyQueue {
     /// Declares the reply queue and starts a consumer that does not keep the RPC state alive.
-    pub async fn start(cluster: &Arc<Cluster>) -> Result<ReplyQueue, ConsumeError> {
+    pub async fn start(
+        cluster: &Arc<Cluster>,
+        rpc: Weak<RpcState>,
+    ) -> Result<ReplyQueue, ConsumeError> {
         let queue = OwnedQueue::declare(cluster).await?;
+        let (waiters, ended) = (Arc::<Mutex<Waiters>>::default(), CancellationToken::new());
+        let _ends = ended.clone().drop_guard();
+        let mut retiring = Box::pin(retire_at_stop(&queue, Arc::clone(&waiters), rpc));
+        // The first poll sends the watch, so the broker has it before it answers the attach.
+        if (&mut retiring).now_or_never().is_none() {
+            tokio::spawn(ended.clone().run_until_cancelled_owned(retiring));
+        }
         let consumer = ConsumerBuilder::for_owned(Arc::clone(cluster), Arc::clone(&queue));
         let consumer = consumer.start().await?;
-        let (waiters, ended) = (Arc::<Mutex<Waiters>>::default(), CancellationToken::new());
-        let receiving = receive_replies(consumer, Arc::clone(&waiters), ended.clone());
+        let receiving = receive_replies(consumer, Arc::clone(&waiters), ended);
         let aborted = Arc::clone(&waiters);
         spawn_guarded(receiving, move |_| aborted.lock().fail_all());
-        Ok(ReplyQueue { queue, waiters, _ends: ended.drop_guard() })
+        Ok(ReplyQueue { queue, waiters, _ends })
     }
 
     pub fn queue(&self) -> &str {
@@ -97,6 +112,28 @@ impl PendingReply {
 impl Drop for PendingReply {
     fn drop(&mut self) {
         self.waiters.lock().open.remove(&self.id);
+    }
+}
+
+/// Waits until the queue's broker begins to stop. The requests in flight then hold the last handles
+/// to the queue, and the broker waits for its deletion.
+fn retire_at_stop(
+    queue: &OwnedQueue,
+    waiters: Arc<Mutex<Waiters>>,
+    rpc: Weak<RpcState>,
+) -> impl Future<Output = ()> + use<> {
+    let (link, name) = (Arc::clone(queue.link()), queue.name().clone());
+    async move {
+        let request = |step| Request::BrokerStop { queue: name.clone(), step };
+        let answer = link.call_without_slot(request(StopStep::Watch)).await;
+        if !matches!(answer, Answer::Response(_)) {
+            return tracing::debug!(?answer, "the broker gives no notice of its stop");
+        }
+        waiters.lock().is_retired = true;
+        link.send_and_forget(request(StopStep::Delay));
+        if let Some(rpc) = rpc.upgrade() {
+            rpc.replies.discard_ended().await;
+        }
     }
 }
 

@@ -433,7 +433,13 @@ impl ConsumerHandler for Shared {
     }
 
     /// Only a new claim can establish what the reader holds.
-    fn on_settle_failed(&self, link: LinkId, consumer: ConsumerHandle, _: u64, error: &ErrorBody) {
+    fn on_settle_failed(
+        self: Arc<Self>,
+        link: LinkId,
+        consumer: ConsumerHandle,
+        _: u64,
+        error: &ErrorBody,
+    ) {
         tracing::debug!(reason = %error.message, "a reader's acknowledgement failed; reattaching");
         let mut is_current = false;
         self.on_frame(link, consumer, |_| is_current = true);
@@ -478,6 +484,7 @@ impl FrameSource for Shared {
                 ranges: ranges.to_vec(),
                 to: None,
                 take_backs: None,
+                failure: None,
             };
             ClientFrame::Settle(settle).encode(out);
         }

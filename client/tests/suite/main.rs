@@ -7,6 +7,7 @@ mod consuming;
 mod declaring;
 mod ephemeral;
 mod login;
+mod mocking;
 mod publishing;
 mod reading;
 mod releases;

@@ -9,6 +9,7 @@ use bellwether_client::{
 use bellwether_protocol::amqp_properties::{ENVELOPE, Envelope};
 use bellwether_protocol::client::{
     BrokerFrame, ClientFrame, ConsumerAttached, Deliver, DeliveredRun, Publish, Request, Response,
+    StopStep,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, QueueId, RequestId};
@@ -31,6 +32,8 @@ async fn connected(broker: &FakeBroker) -> (Client, Session) {
 struct ExclusiveQueues {
     declared: Vec<QueueName>,
     consumer: Option<ConsumerHandle>,
+    /// The request that awaits the broker's stop.
+    watch: Option<RequestId>,
 }
 
 impl ExclusiveQueues {
@@ -59,6 +62,7 @@ impl ExclusiveQueues {
                 session.credit(producer, u64::MAX, u64::MAX).await;
             }
             Request::DeclareExclusive => session.respond(id, self.declare()).await,
+            Request::BrokerStop { step: StopStep::Watch, .. } => self.watch = Some(id),
             Request::AttachConsumer { consumer, queue, .. } => {
                 assert_eq!(
                     self.declared.last(),
@@ -123,6 +127,36 @@ async fn a_reply_queue_is_deleted_when_its_consumer_is_dropped() {
     drop(soon("a consumer", starting).await.unwrap().unwrap());
     assert_eq!(Some(session.detach().await), exclusive.consumer);
     assert_eq!(session.request().await.1, delete_request(&exclusive));
+}
+
+#[tokio::test]
+async fn stopping_broker_is_held_until_the_request_in_flight_has_its_reply() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker).await;
+    let requester = client.clone();
+    let asking = tokio::spawn(async move { requester.request("prices", "apples", LONG).await });
+    let mut exclusive = ExclusiveQueues::default();
+    let publish = exclusive.serve_until_publish(&mut session).await;
+    session.confirm(publish.producer, 1, 1).await;
+    session.respond(exclusive.watch.unwrap(), Response::Done).await;
+    let queue = exclusive.declared[0].clone();
+    assert_eq!(session.request().await.1, Request::BrokerStop { queue, step: StopStep::Delay });
+
+    let (old_consumer, requester) = (exclusive.consumer.unwrap(), client.clone());
+    let _next = tokio::spawn(async move { requester.request("prices", "pears", LONG).await });
+    let next = exclusive.serve_until_publish(&mut session).await;
+    assert_eq!(header(&next, REPLY_TO), exclusive.declared[1].as_str());
+
+    deliver(&mut session, old_consumer, 0, CORRELATION_ID, header(&publish, CORRELATION_ID)).await;
+    assert_eq!(soon("the reply", asking).await.unwrap().unwrap().body(), "42");
+    loop {
+        match session.next().await {
+            ClientFrame::Request { request, .. } if request == delete_request(&exclusive) => break,
+            ClientFrame::Request { id, .. } => session.respond(id, Response::Done).await,
+            ClientFrame::Settle(settle) => session.settled(settle.consumer, settle.number).await,
+            other => panic!("the old queue should be deleted, not {other:?}"),
+        }
+    }
 }
 
 fn delete_request(exclusive: &ExclusiveQueues) -> Request {

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bellwether_client::{Client, ClientBuilder, Consumer, Delivery, Outcome, Verdict};
-use bellwether_protocol::client::{BrokerFrame, Settlement};
+use bellwether_protocol::client::{BrokerFrame, Request, Response, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::ConsumerHandle;
+use bellwether_protocol::ids::{BrokerId, ConsumerHandle};
 use futures::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::support::{Session, brokers, client_builder, soon};
+use crate::support::{Session, brokers, client_builder, soon, summary};
 
 /// The leader's end of a consumer.
 struct Leader {
@@ -192,4 +192,56 @@ async fn on_panic_makes_a_verdict_of_a_panic() {
         async { Verdict::Ack }
     }));
     assert_eq!(leader.settles(2).await.0, [(100, Settlement::Reject), (101, Settlement::Ack)]);
+}
+
+async fn hang_on_first(delivery: Arc<Delivery>) -> Verdict {
+    if delivery.body() == "hangs" {
+        std::future::pending::<()>().await;
+    }
+    Verdict::Ack
+}
+
+#[tokio::test]
+async fn hung_handler_is_ended_at_its_limit_and_the_next_gets_a_limit_of_its_own() {
+    let (mut leader, consumer) = Leader::delivering(client_builder(), &["hangs", "ok"]).await;
+    let (stop, stopped) = oneshot::channel::<()>();
+    let worker = consumer.worker().handler_timeout(Duration::from_millis(50)).until(stopped);
+    let worker = tokio::spawn(worker.run(hang_on_first));
+    let (settles, number) = leader.settles(2).await;
+    assert_eq!(settles, [(100, Settlement::Return), (101, Settlement::Ack)]);
+    leader.session.settled(leader.handle, number).await;
+    drop(stop);
+    leader.session.detach().await;
+    let summary = soon("the end", worker).await.unwrap().unwrap();
+    assert_eq!((summary.timed_out, summary.requeued, summary.acked), (1, 1, 1));
+}
+
+#[tokio::test]
+async fn consumer_timeout_of_the_queue_is_the_default_limit() {
+    let (mut leader, consumer) = Leader::delivering(client_builder(), &["hangs"]).await;
+    let _worker = tokio::spawn(consumer.run(hang_on_first));
+    let (id, Request::DescribeQueue { queue }) = leader.session.request().await else {
+        panic!("the worker should look the timeout up")
+    };
+    let mut summary = Box::new(summary(&queue, 7, BrokerId(1)));
+    summary.consumer_timeout_ms = Some(1_100);
+    leader.session.respond(id, Response::Queue { summary, counts: Box::default() }).await;
+    assert_eq!(leader.settles(1).await.0, [(100, Settlement::Return)]);
+}
+
+#[tokio::test]
+async fn shutdown_ends_a_hung_handler_at_its_limit() {
+    let (mut leader, consumer) = Leader::delivering(client_builder(), &["hangs"]).await;
+    let (started, mut has_started) = mpsc::unbounded_channel();
+    let worker = consumer.worker().shutdown_timeout(Duration::from_millis(50));
+    let worker = worker.until(async move { has_started.recv().await }).run(move |delivery| {
+        started.send(()).unwrap();
+        hang_on_first(delivery)
+    });
+    let worker = tokio::spawn(worker);
+    let (settles, number) = leader.settles(1).await;
+    assert_eq!(settles, [(100, Settlement::Return)]);
+    leader.session.settled(leader.handle, number).await;
+    leader.session.detach().await;
+    assert_eq!(soon("the end", worker).await.unwrap().unwrap().timed_out, 1);
 }

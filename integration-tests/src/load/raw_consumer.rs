@@ -411,6 +411,7 @@ impl RawConsumer {
                 ranges: ranges(offsets),
                 to: None,
                 take_backs: Some(session.take_backs),
+                failure: None,
             };
             session.wire.send(ClientFrame::Settle(settle)).await?;
         }

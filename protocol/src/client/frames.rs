@@ -295,6 +295,8 @@ pub struct Settle {
     /// application settled. Offsets named in a later one belong to a different delivery and are not
     /// settled. `None` if the client does not count them.
     pub take_backs: Option<u64>,
+    /// The reason for a reject or a requeue, and a requeue's delay.
+    pub failure: Option<Box<super::Failure>>,
 }
 
 /// Messages for a consumer.

@@ -255,6 +255,13 @@ pub enum Request {
     /// Creates a broker-named reply queue. It belongs to this connection, is held in the
     /// broker's memory, and is lost with either.
     DeclareExclusive,
+    /// Keeps a reply queue of this connection usable through a planned stop of the broker.
+    BrokerStop {
+        /// The reply queue.
+        queue: QueueName,
+        /// What the client asks for.
+        step: StopStep,
+    },
     /// Creates an ephemeral queue: a one-replica queue on the receiving broker that belongs to this
     /// connection and is deleted when the connection ends. Also succeeds if the connection already
     /// owns the queue with the same options.
@@ -412,4 +419,13 @@ pub enum Drain {
     Leaderships,
     /// Move all replicas, before the broker is removed permanently.
     Copies,
+}
+
+/// A step of [`Request::BrokerStop`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopStep {
+    /// The broker answers when it begins to stop.
+    Watch,
+    /// Requests are in flight, so the broker waits until the client deletes the queue.
+    Delay,
 }

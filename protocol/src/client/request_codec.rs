@@ -22,7 +22,7 @@ use super::wire::{check_ranges, unknown};
 use super::{
     AttachConsumerWith, Binding, Claim, ConsumerHistory, ConsumerTerms, DeadLetters, Drain,
     ExchangeKind, Extend, Overflow, QueueClass, QueueLimits, QueueOptions, Release, Request,
-    RetryDelays,
+    RetryDelays, StopStep,
 };
 use crate::frame::FrameError;
 use crate::ids::OffsetRange;
@@ -36,6 +36,7 @@ wire_struct!(RetryDelays { first_ms, factor_percent, jitter_percent, most_ms });
 wire_enum!(QueueClass "queue class" { Bulk = 1, Standard = 2, Vital = 3 });
 wire_enum!(Drain "kind of drain" { Leaderships = 1, Copies = 2 });
 wire_enum!(Overflow "overflow" { DropHead = 1, RejectPublish = 2 });
+wire_enum!(StopStep "step of a stop" { Watch = 1, Delay = 2 });
 wire_struct!(Claim { queue, epoch, ranges });
 
 mod request_kind {
@@ -89,6 +90,7 @@ mod request_kind {
     pub(super) const CHANGE_SETTING: u8 = 31;
     pub(super) const LIST_DEFINITIONS: u8 = 32;
     pub(super) const DECLARE_EXCLUSIVE: u8 = 80;
+    pub(super) const BROKER_STOP: u8 = 79;
     pub(super) const SET_POLICY: u8 = 81;
     pub(super) const DELETE_POLICY: u8 = 82;
     pub(super) const LIST_POLICIES: u8 = 83;
@@ -218,6 +220,9 @@ impl Wire for Request {
             }
             Request::Drain { broker, drain } => put_variant(out, kind::DRAIN, &[broker, drain]),
             Request::Retire { broker } => put_variant(out, kind::RETIRE, &[broker]),
+            Request::BrokerStop { queue, step } => {
+                put_variant(out, kind::BROKER_STOP, &[queue, step])
+            }
             Request::DeclareExclusive => put_variant(out, kind::DECLARE_EXCLUSIVE, &[]),
             Request::DeclareEphemeral { queue, options } => {
                 put_variant(out, kind::DECLARE_EPHEMERAL, &[queue, options]);
@@ -482,6 +487,10 @@ fn take_other_request(items: &mut Items<'_>, kind: u8) -> Result<Request, FrameE
         kind::CLEAR_TAINT => Request::ClearTaint {
             queue: items.next("ClearTaint.queue")?,
             epoch: items.next("ClearTaint.epoch")?,
+        },
+        kind::BROKER_STOP => Request::BrokerStop {
+            queue: items.next("BrokerStop.queue")?,
+            step: items.next("BrokerStop.step")?,
         },
         kind::DECLARE_EXCLUSIVE => Request::DeclareExclusive,
         kind::DECLARE_EPHEMERAL => Request::DeclareEphemeral {

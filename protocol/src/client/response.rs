@@ -421,6 +421,8 @@ pub struct QueueSummary {
     pub lifetime: Lifetime,
     /// The policy that applies, if any. `limits`, `dead_letters` and `lifetime` include its effect.
     pub policy: Option<PolicyName>,
+    /// The consumer timeout from the queue's arguments or policy, which limits a worker's handlers.
+    pub consumer_timeout_ms: Option<u64>,
 }
 
 /// The leader's message counters (guarantee G9): `enqueued` is the sum of `ready`, `delivered`,

@@ -22,7 +22,7 @@ use super::{
 use crate::frame::FrameError;
 use crate::wire::{Items, Reader, Wire, put_struct_variant, put_variant, wire_enum, wire_struct};
 
-wire_struct!(QueueSummary { name, id, replicas, in_sync, min_isr, leader, epoch; class, tainted, single_active_consumer, limits, dead_letters, lifetime, policy });
+wire_struct!(QueueSummary { name, id, replicas, in_sync, min_isr, leader, epoch; class, tainted, single_active_consumer, limits, dead_letters, lifetime, policy, consumer_timeout_ms });
 wire_struct!(QueueCounts {
     enqueued,
     ready,

@@ -19,7 +19,7 @@ pub const SETTLE_RANGES_MAX: usize = 10_000;
 pub const CLAIM_MESSAGES_MAX: u64 = 1 << 20;
 
 wire_struct!(Publish { producer, first, resent, exchange, routing_key, messages; mandatory, route, waited_ms, expected_route, age_ms, is_retry });
-wire_struct!(Settle { consumer, number, epoch, settlement, ranges; to, take_backs });
+wire_struct!(Settle { consumer, number, epoch, settlement, ranges; to, take_backs, failure });
 wire_struct!(Deliver { consumer, epoch, runs });
 wire_struct!(DeliveredRun {
     first,

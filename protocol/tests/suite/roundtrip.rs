@@ -178,6 +178,7 @@ fn client_frame() -> impl Strategy<Value = ClientFrame> {
                     ranges,
                     to: None,
                     take_backs: None,
+                    failure: None,
                 })
             }
         ),

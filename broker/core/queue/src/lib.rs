@@ -415,15 +415,16 @@ impl Queue {
     /// the clock of [`Queue::advance_time`].
     #[must_use]
     pub fn requeue(&mut self, ranges: Vec<OffsetRange>, now_ms: u64) -> Vec<Record> {
-        self.requeue_because(RequeueCause::Failed, ranges, now_ms)
+        self.requeue_because(RequeueCause::Failed, None, ranges, now_ms)
     }
 
-    /// Like [`Queue::requeue`], with the retry delay of `cause`. Messages that were never sent need
-    /// no record: see [`Queue::recall`].
+    /// Like [`Queue::requeue`], with `delay_ms` or otherwise the retry delay of `cause`. Messages
+    /// that were never sent need no record: see [`Queue::recall`].
     #[must_use]
     pub fn requeue_because(
         &mut self,
         cause: RequeueCause,
+        delay_ms: Option<u64>,
         ranges: Vec<OffsetRange>,
         now_ms: u64,
     ) -> Vec<Record> {
@@ -431,7 +432,7 @@ impl Queue {
         let (requeued, poison) = serving.retries.split(ranges, &self.state);
         let mut records = Vec::new();
         if !requeued.is_empty() {
-            records.push(serving.retries.record(cause, requeued, now_ms, &self.state));
+            records.push(serving.retries.record(cause, delay_ms, requeued, now_ms, &self.state));
         }
         if !poison.is_empty() {
             self.guards.held(Guard::DeliveryLimit);

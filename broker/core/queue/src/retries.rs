@@ -45,15 +45,20 @@ impl Retries {
         }
     }
 
-    /// The record that requeues `ranges` at `now_ms`, with the retry delay of `cause`.
+    /// The record that requeues `ranges` at `now_ms`, after `delay_ms` or otherwise the retry delay
+    /// of `cause`.
     pub fn record(
         &self,
         cause: RequeueCause,
+        delay_ms: Option<u64>,
         ranges: Vec<OffsetRange>,
         now_ms: u64,
         state: &State,
     ) -> Record {
-        let delays = self.linear.of(cause).or(self.exponential.map(Backoff::Exponential));
+        let delays = match delay_ms {
+            Some(ms) => (ms > 0).then_some(Backoff::Linear { step_ms: ms, max_ms: ms }),
+            None => self.linear.of(cause).or(self.exponential.map(Backoff::Exponential)),
+        };
         match delays.filter(|_| state.delays.len() < DELAYS_MAX) {
             None => Record::Requeue { ranges },
             Some(delays) => {

@@ -53,8 +53,8 @@ impl Schedule {
 
     pub fn on_release_appended(&mut self, ranges: &[OffsetRange]) {
         for range in ranges {
+            self.releasing.extend(self.waiting.runs(*range));
             self.waiting.remove(*range);
-            self.releasing.insert(*range);
         }
     }
 

@@ -314,6 +314,7 @@ impl State {
         for range in ranges {
             self.released.extend(self.scheduled.runs(*range));
             self.unschedule(*range);
+            self.delays.remove(*range);
         }
         Ok(())
     }

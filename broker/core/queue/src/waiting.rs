@@ -105,6 +105,14 @@ impl Waiting {
         }
     }
 
+    /// Makes the messages in `range` ready that wait for a retry.
+    pub fn end_delays(&mut self, range: OffsetRange, state: &State) {
+        for run in self.delayed.messages().runs(range).collect::<Vec<_>>() {
+            self.delayed.remove(run);
+            self.make_ready(run, state);
+        }
+    }
+
     /// Whether messages are delivered in another order than their offsets, so that the cursor must
     /// stay at the end.
     pub fn delivers_out_of_order(&self, state: &State) -> bool {

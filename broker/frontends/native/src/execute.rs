@@ -207,6 +207,7 @@ async fn dispatch(
         | Request::DetachProducer { .. }
         | Request::AttachConsumer { .. }
         | Request::DeclareExclusive
+        | Request::BrokerStop { .. }
         | Request::DeclareEphemeral { .. }
         | Request::DeleteEphemeral { .. }
         | Request::Relay(_)

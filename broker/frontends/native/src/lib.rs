@@ -44,6 +44,7 @@ mod sasl;
 mod saved_page;
 mod session;
 mod shard_requests;
+mod stop_notice;
 #[cfg(test)]
 mod tests;
 mod tls_accept;
@@ -127,6 +128,7 @@ pub struct Service {
     /// Whether an administrator may read password hashes without TLS or loopback.
     plaintext_backups: bool,
     pub login: Arc<Login>,
+    pub stop_notice: stop_notice::StopNotice,
     lookups: Arc<LookupLimiter>,
     consumers: Arc<AtomicU64>,
     /// Reaches the other brokers.
@@ -176,6 +178,7 @@ impl Service {
             allow_plaintext: false,
             plaintext_backups: false,
             login: Arc::new(Login::new(false)),
+            stop_notice: stop_notice::StopNotice::default(),
             lookups: Arc::default(),
             consumers: Arc::new(AtomicU64::new(1)),
             relay: None,

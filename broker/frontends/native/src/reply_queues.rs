@@ -16,6 +16,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// Declares a reply queue. The shard is notified before the client learns the name, and
     /// therefore before anyone can publish to it.
     pub(super) async fn declare_reply_queue(&mut self) -> Result<Response, ErrorBody> {
+        if self.service.stop_notice.is_announced() {
+            return Err(super::shutting_down());
+        }
         self.admission.one_more("reply queues", self.reply_queues.len())?;
         if self.service.metrics.memory.is_full(Pool::Outboxes) {
             let text = "cannot create a reply queue: this broker's memory for client outboxes is \
@@ -25,7 +28,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let queue = self.service.topology.new_reply_queue_id(&self.host).await;
         let shard = self.service.shards.shard_of(queue);
         self.service.shards.send(shard, ShardInput::OpenReplyQueue { queue }).await;
-        self.reply_queues.insert(queue);
+        self.reply_queues.insert(queue, None);
         Ok(Response::Exclusive { queue: reply::name(queue) })
     }
 
@@ -42,7 +45,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             return Ok(None);
         }
         let queue = reply::named(&self.host, name.as_str());
-        if let Some(queue) = queue.filter(|queue| self.reply_queues.contains(queue)) {
+        if let Some(queue) = queue.filter(|queue| self.reply_queues.contains_key(queue)) {
             return Ok(Some(queue));
         }
         let text = format!(
@@ -65,7 +68,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// Deletes all reply queues of this connection when it closes.
     pub(super) async fn close_all_reply_queues(&mut self) {
         let queues = std::mem::take(&mut self.reply_queues);
-        self.close_reply_queues(queues.into_iter().collect()).await;
+        self.close_reply_queues(queues.into_keys().collect()).await;
     }
 
     async fn close_reply_queues(&mut self, queues: Vec<QueueId>) {

@@ -78,6 +78,7 @@ pub(super) fn classify(request: &Request) -> Class {
         | Request::PurgeQueue { .. }
         | Request::PauseQueue { .. }
         | Request::DeclareExclusive
+        | Request::BrokerStop { .. }
         | Request::DeclareEphemeral { .. }
         | Request::DeleteEphemeral { .. }
         | Request::Bind(_)

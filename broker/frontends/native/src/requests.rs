@@ -74,6 +74,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 );
                 self.answer(id, Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text)));
             }
+            Request::BrokerStop { queue, step } => self.handle_stop_step(id, &queue, step),
             Request::DeclareEphemeral { queue, options } => {
                 let queues = Arc::clone(&self.ephemeral);
                 let admission = self.admission.clone();

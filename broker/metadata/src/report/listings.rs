@@ -182,5 +182,6 @@ pub fn summary(definition: &QueueDefinition, state: &QueueState) -> QueueSummary
         dead_letters: definition.dead_letters.clone(),
         lifetime: definition.lifetime,
         policy: None,
+        consumer_timeout_ms: definition.behavior.consumer_timeout_ms,
     }
 }

@@ -145,6 +145,7 @@ mod tests {
             to: None,
             revocations_seen: None,
             annotations: None,
+            retry_after_ms: None,
             cause: Default::default(),
         };
         let numbers = |input| match input {

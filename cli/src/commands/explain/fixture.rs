@@ -83,6 +83,7 @@ impl Fixture {
             tainted: false,
             lifetime: bellwether_client::Lifetime::default(),
             policy: None,
+            consumer_timeout_ms: None,
         };
         let condition = QueueCondition {
             queue,

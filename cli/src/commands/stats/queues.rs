@@ -190,6 +190,7 @@ pub mod tests {
             tainted: false,
             lifetime: Default::default(),
             policy: None,
+            consumer_timeout_ms: None,
         };
         QueueStats::new(VirtualHost::default(), summary)
     }

@@ -40,14 +40,14 @@ impl Inbox {
     pub(in crate::consumer) fn settle(
         self: &Arc<Self>,
         generation: Generation,
-        settlement: Settlement,
+        disposition: Disposition,
         offset: Offset,
     ) -> Option<Ticket> {
         let mut state = self.state.lock();
         if !state.held.remove(generation, offset) {
             return None;
         }
-        let ticket = state.settles.add(settlement, single_offset(offset));
+        let ticket = state.settles.add(disposition, single_offset(offset));
         state.settles.add_receipt(ticket);
         let line = state.link_to_schedule();
         drop(state);
@@ -59,6 +59,7 @@ impl Inbox {
     pub(in crate::consumer) fn requeue_dropped(
         self: &Arc<Self>,
         generation: Generation,
+        requeue: Disposition,
         offset: Offset,
     ) {
         let mut state = self.state.lock();
@@ -67,7 +68,7 @@ impl Inbox {
         if state.closed || !state.held.remove(generation, offset) {
             return;
         }
-        state.settles.add(Settlement::Return, single_offset(offset));
+        state.settles.add(requeue, single_offset(offset));
         let line = state.link_to_schedule();
         drop(state);
         self.schedule_write(line);

@@ -91,7 +91,7 @@ impl Inbox {
     }
 
     pub(crate) fn on_settle_failed(
-        &self,
+        self: &Arc<Self>,
         link: LinkId,
         handle: ConsumerHandle,
         number: u64,
@@ -106,7 +106,9 @@ impl Inbox {
                 _ => state.settles.on_failed(number, SettleError::refused(error), &mut wake),
             }
         }
+        let line = state.link_to_schedule();
         self.unlock_and_wake(state, wake);
+        self.schedule_write(line);
     }
 
     pub(crate) fn on_closed_by_broker(
@@ -172,6 +174,7 @@ impl FrameSource for Inbox {
                 ranges: order.ranges,
                 to: order.disposition.to,
                 take_backs: Some(order.revocations),
+                failure: order.disposition.failure,
             })
             .encode(out);
         }

@@ -22,13 +22,13 @@ impl ConsumerHandler for Inbox {
     }
 
     fn on_settle_failed(
-        &self,
+        self: Arc<Self>,
         link: LinkId,
         handle: ConsumerHandle,
         number: u64,
         error: &ErrorBody,
     ) {
-        Inbox::on_settle_failed(self, link, handle, number, error);
+        Inbox::on_settle_failed(&self, link, handle, number, error);
     }
 
     fn on_revoked(&self, link: LinkId, handle: ConsumerHandle, ranges: &[OffsetRange]) {

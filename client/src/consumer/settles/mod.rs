@@ -17,6 +17,12 @@ use crate::error::{FlushError, SettleError};
 /// The maximum number of ranges per frame, far below any frame size limit.
 const RANGES_MAX: usize = 4096;
 
+/// The maximum number of open batches. Each failure with a reason of its own needs one.
+const FILLING_MAX: usize = 16;
+
+/// A requeue with a failure was sent without a response.
+const LEADER_LOST_AFTER_FAILURE: &str = "the leader was lost before it responded; the message is \
+    requeued, but perhaps without its reason and its delay";
 /// A settle was sent without a response, and the next leader neither has it nor lets this consumer
 /// resend it.
 const LEADER_LOST_AFTER_SEND: &str = "the leader was lost before it responded, and the new leader \
@@ -76,6 +82,15 @@ struct SettleBatch {
     /// Whether it was sent to a previous leader, which may have applied it.
     sent: bool,
     revocations: u64,
+}
+
+impl SettleBatch {
+    /// An unclaimed message is requeued anyway, but without a reason or a chosen delay. A requeue
+    /// that was sent is not repeated, because it would count twice.
+    fn needs_claim(&self) -> bool {
+        let has_unsent_failure = self.disposition.failure.is_some() && !self.sent;
+        self.disposition.settlement != Settlement::Return || has_unsent_failure
+    }
 }
 
 #[derive(Debug, Default)]
@@ -140,12 +155,12 @@ impl Settles {
         };
         let at = match self.filling.iter().position(|frame| frame.disposition == disposition) {
             Some(at) if has_room(&self.filling[at].ranges) => at,
-            Some(_) => {
+            None if self.filling.len() < FILLING_MAX => self.open_batch(disposition),
+            Some(_) | None => {
                 // Seal all batches, so that frames are sent in number order.
                 self.sealed.extend(self.filling.drain(..));
                 self.open_batch(disposition)
             }
-            None => self.open_batch(disposition),
         };
         let batch = &mut self.filling[at];
         batch.ranges.insert(range);
@@ -276,8 +291,22 @@ impl Settles {
 
     /// Fails one frame of this attachment, as not done or unknown.
     pub(crate) fn on_failed(&mut self, number: u64, error: SettleError, wake: &mut Vec<Waker>) {
-        self.fail(Ticket(self.before.saturating_add(number)), error, wake);
+        let ticket = Ticket(self.before.saturating_add(number));
+        let is_refused = matches!(error, SettleError::Refused { .. });
+        // The application has given these messages up, so nothing else would requeue them.
+        let instead = match self.open_mut(ticket).map(|open| &open.progress) {
+            Some(Progress::Sent(disposition, ranges)) if is_refused => {
+                disposition.without_delay().map(|plain| (plain, ranges.clone()))
+            }
+            _ => None,
+        };
+        self.fail(ticket, error, wake);
         self.trim();
+        if let Some((plain, ranges)) = instead {
+            for range in ranges {
+                self.add(plain.clone(), range);
+            }
+        }
     }
 
     /// Leaves a frame for the next leader to decide. Later confirms from the current leader do not
@@ -302,8 +331,8 @@ impl Settles {
         }
     }
 
-    /// The offsets with unconfirmed settles. Requeues are excluded, because unclaimed messages are
-    /// requeued anyway.
+    /// The offsets with unconfirmed settles. Most requeues are excluded: see
+    /// [`SettleBatch::needs_claim`].
     pub(crate) fn pending(&self) -> impl Iterator<Item = OffsetRange> + '_ {
         let sent = self.open.iter().flat_map(|open| match &open.progress {
             Progress::Sent(disposition, ranges) if disposition.settlement != Settlement::Return => {
@@ -312,7 +341,7 @@ impl Settles {
             Progress::Sent(..) | Progress::Unsent | Progress::Resolved => &[],
         });
         let unsent = self.sealed.iter().chain(&self.filling);
-        let unsent = unsent.filter(|frame| frame.disposition.settlement != Settlement::Return);
+        let unsent = unsent.filter(|frame| frame.needs_claim());
         sent.copied().chain(unsent.flat_map(|frame| frame.ranges.iter()))
     }
 
@@ -350,18 +379,20 @@ impl Settles {
         let mut rest = Vec::new();
         let mut returned: Ranges = verdict.requeued.iter().collect();
         for frame in frames {
-            match frame.disposition.settlement {
-                // An unclaimed message is already requeued. A claimed one needs an explicit
-                // requeue.
-                Settlement::Return => match returned.take_out(frame.ranges.iter()) {
-                    ranges if ranges.len() > 0 => {
-                        self.sealed.push_back(SettleBatch { ranges, ..frame })
-                    }
-                    _ => self.resolve(frame.ticket, wake),
-                },
-                Settlement::Ack | Settlement::Reject | Settlement::Move => {
-                    rest.extend(self.reconcile_batch(verdict, frame, wake));
+            if frame.needs_claim() {
+                rest.extend(self.reconcile_batch(verdict, frame, wake));
+                continue;
+            }
+            // An unclaimed message is already requeued. A claimed one needs an explicit requeue.
+            match returned.take_out(frame.ranges.iter()) {
+                ranges if ranges.len() > 0 => {
+                    self.sealed.push_back(SettleBatch { ranges, ..frame })
                 }
+                _ if frame.disposition.failure.is_some() => {
+                    let message = LEADER_LOST_AFTER_FAILURE.to_owned();
+                    self.fail(frame.ticket, SettleError::Unsettled { message }, wake);
+                }
+                _ => self.resolve(frame.ticket, wake),
             }
         }
         for (disposition, ranges) in rest {

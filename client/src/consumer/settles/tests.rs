@@ -58,6 +58,23 @@ fn claim_result(held: &[(u64, u64)], settled: &[(u64, u64)]) -> ClaimResult {
 }
 
 #[test]
+fn requeue_with_a_failure_is_claimed_if_unsent_and_unknown_if_unanswered() {
+    let failure = bellwether_protocol::client::Failure { reason: None, retry_after_ms: Some(5) };
+    let requeue = Disposition { failure: Some(Box::new(failure)), ..Settlement::Return.into() };
+    let mut settles = Settles::default();
+    let sent = settles.add(requeue.clone(), single_offset(Offset(1)));
+    settles.add_receipt(sent);
+    settles.next_frame().unwrap();
+    settles.add(requeue.clone(), single_offset(Offset(2)));
+    assert_eq!(Vec::from_iter(settles.pending()), [single_offset(Offset(2))]);
+
+    settles.apply_claim_result(&claim_result(&[(2, 3)], &[]), &mut Vec::new());
+    assert!(matches!(outcome(&mut settles, sent), Poll::Ready(Err(SettleError::Unsettled { .. }))));
+    let resent = settles.next_frame().unwrap();
+    assert_eq!((resent.disposition, resent.ranges), (requeue, vec![single_offset(Offset(2))]));
+}
+
+#[test]
 fn fail_all_makes_sent_settles_unknown_and_unsent_ones_stale() {
     let mut settles = Settles::default();
     let mut wake = Vec::new();

@@ -445,6 +445,7 @@ pub fn summary(queue: &QueueName, queue_id: u128, leader: BrokerId) -> QueueSumm
         tainted: false,
         lifetime: bellwether_client::Lifetime::default(),
         policy: None,
+        consumer_timeout_ms: None,
     }
 }
 

@@ -56,6 +56,7 @@ async fn deposed_leader_delivers_nothing_and_confirms_no_settle_when_it_resumes(
         ranges: held,
         to: None,
         take_backs: None,
+        failure: None,
     };
     wire.send(ClientFrame::Settle(settle)).await.unwrap();
     scenario.cluster.broker(leader).resume().unwrap();

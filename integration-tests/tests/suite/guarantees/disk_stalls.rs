@@ -212,7 +212,16 @@ async fn receive_ten(wire: &mut Wire) -> Settle {
     let attach = Request::AttachProducer { producer: PRODUCER, name, next: Seq(1), routes: false };
     wire.ask(attach).await.unwrap();
     let settlement = Settlement::Ack;
-    Settle { consumer: CONSUMER, number: 1, epoch, settlement, ranges, to: None, take_backs: None }
+    Settle {
+        consumer: CONSUMER,
+        number: 1,
+        epoch,
+        settlement,
+        ranges,
+        to: None,
+        take_backs: None,
+        failure: None,
+    }
 }
 
 fn publish_of_message_50() -> Publish {

@@ -21,6 +21,7 @@ mod ensemble_restore;
 mod exchanges;
 mod failover;
 mod full_disks;
+mod jobs;
 mod lifetimes;
 mod limits;
 mod login;

@@ -191,7 +191,7 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
                     OffsetRange::new(Offset(10), Offset(20)),
                     OffsetRange::new(Offset(21), Offset(22)),
                 ],
-                to: None, take_backs: None,
+                to: None, take_backs: None, failure: None,
             }),
         ),
         (
@@ -202,10 +202,11 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
                 epoch: Epoch(4),
                 settlement: Settlement::Move,
                 ranges: vec![OffsetRange::new(Offset(20), Offset(21))],
-                to: Some(name("jobs")), take_backs: None,
+                to: Some(name("jobs")), take_backs: None, failure: None,
             }),
         ),
-        ("SettleAfterTakenBack", ClientFrame::Settle(Settle { consumer: ConsumerHandle(1), number: 5, epoch: Epoch(4), settlement: Settlement::Ack, ranges: vec![OffsetRange::new(Offset(10), Offset(20))], to: None, take_backs: Some(1) })),
+        ("SettleAfterTakenBack", ClientFrame::Settle(Settle { consumer: ConsumerHandle(1), number: 5, epoch: Epoch(4), settlement: Settlement::Ack, ranges: vec![OffsetRange::new(Offset(10), Offset(20))], to: None, take_backs: Some(1), failure: None })),
+        ("SettleWithFailure", ClientFrame::Settle(Settle { consumer: ConsumerHandle(1), number: 5, epoch: Epoch(4), settlement: Settlement::Return, ranges: vec![OffsetRange::new(Offset(10), Offset(20))], to: None, take_backs: None, failure: Some(Box::new(bellwether_protocol::client::Failure { reason: Some("busy".to_owned()), retry_after_ms: Some(30_000) })) })),
         ("Heartbeat", ClientFrame::Heartbeat),
         ("Goodbye", ClientFrame::Goodbye),
     ];
@@ -488,6 +489,13 @@ fn requests() -> Vec<(&'static str, Request)> {
             }),
         ),
         ("RedriveKept", Request::Backlog(BacklogRequest::RedriveKept { queue: name("q"), max: 9 })),
+        (
+            "BrokerStop",
+            Request::BrokerStop {
+                queue: name("q"),
+                step: bellwether_protocol::client::StopStep::Watch,
+            },
+        ),
         ("PauseQueue", Request::PauseQueue { queue: name("q"), paused: true }),
         (
             "Extend",

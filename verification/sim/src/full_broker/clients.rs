@@ -232,6 +232,7 @@ impl FullBroker {
                     to: None,
                     revocations_seen: None,
                     annotations: None,
+                    retry_after_ms: None,
                     cause: Default::default(),
                 };
                 ShardInput::Settle(vec![settle])

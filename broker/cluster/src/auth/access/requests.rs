@@ -173,6 +173,7 @@ impl Rights {
             // server-named queue is checked once it has a name, and only relay connections accept
             // relay requests.
             Request::DeclareExclusive
+            | Request::BrokerStop { .. }
             | Request::DeclareEphemeral { queue: None, .. }
             | Request::DeleteEphemeral { .. }
             | Request::Relay(_)

@@ -151,6 +151,7 @@ fn needs(request: &Request) -> Needs {
         | Request::IndexOverruns { .. }
         | Request::Attention { .. } => AnyTag,
         Request::DeclareExclusive
+        | Request::BrokerStop { .. }
         | Request::DeclareEphemeral { queue: None, .. }
         | Request::DeleteEphemeral { .. }
         | Request::Relay(_)
@@ -270,6 +271,7 @@ fn requests() -> Vec<Request> {
         Request::ListSettings,
         Request::CountObjects,
         Request::DeclareExclusive,
+        Request::BrokerStop { queue: q(), step: bellwether_protocol::client::StopStep::Watch },
         Request::DeleteEphemeral { queue: bellwether_protocol::ids::QueueId(uuid::Uuid::nil()) },
         Request::DeclareEphemeral { queue: Some(q()), options: QueueOptions::default() },
         Request::Relay(bellwether_protocol::client::RelayRequest::CatchUp),

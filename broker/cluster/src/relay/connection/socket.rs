@@ -385,6 +385,7 @@ fn frame_for(
             ranges,
             to: None,
             take_backs: None,
+            failure: None,
         }),
         Output::Requeue { number, epoch, cause, ranges } => {
             let id = connection.state().expect_answer(Pending::Requeue(consumer));

@@ -7,8 +7,8 @@ use bellwether_protocol::ids::OffsetRange;
 
 use super::LeaderState;
 use crate::Queue;
-use crate::offset_set::first_offsets;
-use crate::ranges::expect_ascending;
+use crate::offset_set::{OffsetSet, first_offsets};
+use crate::ranges::{expect_ascending, merged};
 use crate::state::State;
 
 impl Queue {
@@ -44,8 +44,8 @@ impl Queue {
     }
 
     /// The record that releases, or with `cancel` removes, the first [`CHANGED_MESSAGES_MAX`]
-    /// scheduled messages in `ranges`, and their number. Append it before any other call on the
-    /// queue.
+    /// scheduled messages in `ranges`, and their number. `with_retries` also releases messages that
+    /// wait for a retry. Append the record before any other call on the queue.
     ///
     /// # Errors
     /// Nothing changes if the ranges do not ascend.
@@ -53,11 +53,19 @@ impl Queue {
         &mut self,
         ranges: &[OffsetRange],
         cancel: bool,
+        with_retries: bool,
     ) -> Result<Option<(Record, u64)>, ErrorBody> {
         expect_ascending(ranges)?;
         let Some(serving) = &mut self.serving else { return Ok(None) };
-        let scheduled = ranges.iter().flat_map(|range| serving.schedule.unreleased().runs(*range));
-        let ranges: Vec<_> = first_offsets(scheduled, CHANGED_MESSAGES_MAX.into()).collect();
+        let retries = (with_retries && !cancel).then(|| serving.waiting.delayed().messages());
+        let first_of = |set: &OffsetSet| -> Vec<_> {
+            let chosen = ranges.iter().flat_map(|range| set.runs(*range));
+            first_offsets(chosen, CHANGED_MESSAGES_MAX.into()).collect()
+        };
+        let sets = retries.into_iter().chain([serving.schedule.unreleased()]);
+        let waiting = merged(sets.flat_map(first_of).collect());
+        let ranges: Vec<_> =
+            first_offsets(waiting.into_iter(), CHANGED_MESSAGES_MAX.into()).collect();
         let messages = ranges.iter().map(|range| range.count()).sum();
         if messages == 0 {
             return Ok(None);
@@ -77,6 +85,7 @@ impl LeaderState {
     /// Makes released messages ready, unless a purge has taken them since.
     pub fn commit_release(&mut self, ranges: &[OffsetRange], state: &State) {
         for range in ranges {
+            self.waiting.end_delays(*range, state);
             for run in self.schedule.take_released(*range) {
                 self.waiting.make_ready(run, state);
                 self.length.mark_ready(run, state);

@@ -1,7 +1,7 @@
 //! Retry delays of requeued messages.
 
 use crate::fixture::{Fixture, again, fresh, range};
-use bellwether_protocol::client::RetryDelays;
+use bellwether_protocol::client::{RequeueCause, RetryDelays};
 use bellwether_queue::{LeaderOptions, LengthLimit};
 
 /// A queue whose retry delay starts at one second and doubles up to five.
@@ -45,6 +45,42 @@ fn retry_delays_survive_a_failover() {
     assert_eq!(queue.delivers(), []);
     assert_eq!(queue.advance_to(2_000).delivers(), [again("b", 1, 2, 1)]);
     assert_eq!(queue.advance_to(2_300).delivers(), [again("b", 2, 3, 1)]);
+}
+
+#[test]
+fn chosen_delay_replaces_that_of_the_queue() {
+    let mut queue = queue_with_retry_delays().messages(2).consumer("a", 2);
+    queue.delivers();
+    for (offset, delay_ms) in [(1, 30_000), (2, 0)] {
+        let ranges = queue.settles("a", &[(offset, offset + 1)]).unwrap();
+        let (cause, now_ms) = (RequeueCause::Failed, queue.time_ms);
+        for record in queue.queue.requeue_because(cause, Some(delay_ms), ranges, now_ms) {
+            queue.append(record);
+        }
+    }
+    assert_eq!(queue.delivers(), [again("a", 2, 3, 1)]);
+    let at = queue.time_ms + 30_000;
+    assert_eq!(queue.advance_to(at - 1).delivers(), []);
+    assert_eq!(queue.advance_to(at).delivers(), [again("a", 1, 2, 1)]);
+}
+
+#[test]
+fn release_ends_a_retry_delay_for_later_leaders_too() {
+    let mut queue = queue_with_retry_delays().messages(2).consumer("a", 2);
+    queue.delivers();
+    queue.returns("a", &[(1, 3)]);
+    let checkpoint = queue.queue.checkpoint();
+    for (cancel, with_retries) in [(true, true), (false, false)] {
+        let changed = queue.queue.change_scheduled(&[range(1, 2)], cancel, with_retries);
+        assert_eq!(changed.unwrap(), None);
+    }
+    let changed = queue.queue.change_scheduled(&[range(1, 2)], false, true);
+    let (record, released) = changed.unwrap().unwrap();
+    queue.append(record);
+    assert_eq!((released, queue.counts().delayed), (1, 1));
+    assert_eq!(queue.delivers(), [again("a", 1, 2, 1)]);
+    queue.fails_over(&checkpoint).joins("b", 9);
+    assert_eq!(queue.delivers(), [again("b", 1, 2, 1)]);
 }
 
 #[test]

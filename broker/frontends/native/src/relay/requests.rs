@@ -228,8 +228,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let RelayRequeue { consumer, number, epoch, cause, ranges } = requeue;
         let rejects = change.as_ref().is_some_and(|change| change.rejects);
         let settlement = if rejects { Settlement::Reject } else { Settlement::Return };
-        let settle =
-            Settle { consumer, number, epoch, settlement, ranges, to: None, take_backs: None };
+        let settle = Settle {
+            consumer,
+            number,
+            epoch,
+            settlement,
+            ranges,
+            to: None,
+            take_backs: None,
+            failure: None,
+        };
         self.settle(settle, cause, change.map(|change| Box::new(change.annotations)));
         self.outbox.push(answer(id, Ok(Response::Done)));
     }

@@ -9,7 +9,7 @@ mod sender;
 mod settle;
 mod subscribers;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::future::pending;
 use std::io;
 use std::net::IpAddr;
@@ -52,6 +52,7 @@ use super::listing;
 use super::lookups::LookupQueue;
 use super::outbox::Outbox;
 use super::read_limiter::ReadLimiter;
+use super::stop_notice::StopHold;
 use super::writer::Writer;
 use super::{LINGER, Service, shutting_down};
 
@@ -114,7 +115,7 @@ pub(super) struct Session<S> {
     publishing: PublishState,
     pub consumers: HashMap<ConsumerHandle, Arc<ClientConsumer>>,
     /// The reply queues that this connection owns.
-    pub reply_queues: HashSet<QueueId>,
+    pub reply_queues: HashMap<QueueId, Option<StopHold>>,
     pub ephemeral: Arc<EphemeralQueues>,
     /// Set while the connection is listed in the statistics.
     pub registration: Option<Registration>,
@@ -237,7 +238,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             publisher: Publisher::new(service.publish_limits()),
             publishing: PublishState::new(dispatcher),
             consumers: HashMap::new(),
-            reply_queues: HashSet::new(),
+            reply_queues: HashMap::new(),
             ephemeral,
             settles: (0..service.shards.shards()).map(|_| Vec::new()).collect(),
             requests: JoinSet::new(),

@@ -1,9 +1,12 @@
 //! The settle path of a connection: validates settles, batches them per read and sends them to the
 //! shards.
 
-use bellwether_protocol::client::{BrokerFrame, RequeueCause, Settle};
+use bellwether_protocol::client::{
+    BrokerFrame, RETRY_AFTER_MS_MAX, RequeueCause, Settle, Settlement,
+};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::ConsumerHandle;
+use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::{ConsumerSettle, ShardInput};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -17,7 +20,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         annotations: Option<Box<bytes::Bytes>>,
     ) {
         let terms = self.consumers.get(&settle.consumer).map(|outlet| outlet.terms);
-        let to = self.move_target(&settle, terms.unwrap_or_default());
+        let to = self
+            .check_retry_delay(&settle)
+            .and_then(|()| self.move_target(&settle, terms.unwrap_or_default()));
         let Settle {
             consumer,
             number,
@@ -26,7 +31,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             ranges,
             to: destination,
             take_backs: revocations_seen,
+            failure,
         } = settle;
+        let has_failed = matches!(settlement, Settlement::Reject | Settlement::Return);
+        let failure = failure.filter(|_| has_failed);
+        let annotations = annotations.or_else(|| failure.as_ref()?.annotations().map(Box::new));
         let outlet = self.consumers.get(&consumer).filter(|outlet| !outlet.is_closed());
         let refused = match outlet.and_then(|outlet| Some((outlet, outlet.queue()?))) {
             Some((outlet, _)) if !outlet.accept_settle_number(number) => {
@@ -49,6 +58,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     settlement,
                     cause,
                     annotations,
+                    retry_after_ms: failure.and_then(|failure| failure.retry_after_ms),
                     ranges,
                     to: to.ok().flatten(),
                     revocations_seen,
@@ -64,6 +74,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             None => no_such_consumer(consumer),
         };
         self.outbox.push(BrokerFrame::SettleFailed { consumer, number, error: refused });
+    }
+
+    /// A consumer may choose a delay wherever a queue may have retry delays.
+    fn check_retry_delay(&self, settle: &Settle) -> Result<(), ErrorBody> {
+        let failure = settle.failure.as_ref().filter(|_| settle.settlement == Settlement::Return);
+        let Some(delay_ms) = failure.and_then(|it| it.retry_after_ms) else { return Ok(()) };
+        let queue = self.consumers.get(&settle.consumer).and_then(|outlet| outlet.queue());
+        let Some(queue) = queue.filter(|_| delay_ms > 0) else { return Ok(()) };
+        let definition = self.service.catalog.effective_queue(queue);
+        let why = if delay_ms > RETRY_AFTER_MS_MAX {
+            "it is longer than 30 days"
+        } else if QueueKind::of(queue).is_stream() || QueueKind::of(queue).is_reply() {
+            "streams and reply queues have no retry delays"
+        } else if definition.is_some_and(|it| it.single_active_consumer) {
+            "it would reorder the messages of a single active consumer; use message groups instead"
+        } else {
+            return Ok(());
+        };
+        let text = format!("a retry delay of {delay_ms} ms is not allowed: {why}");
+        Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
     }
 
     pub(in super::super) async fn send_settles(&mut self) {

@@ -20,6 +20,7 @@ async fn deliveries_reach_the_client_and_settles_the_shard() {
         ranges,
         to: None,
         take_backs: None,
+        failure: None,
     };
     world.send(ClientFrame::Settle(settle)).await;
     let settles = world.test_broker.shard.next(|input| match input {
@@ -258,6 +259,7 @@ async fn settles_of_unknown_and_of_closed_consumers_are_refused() {
             ranges,
             to: None,
             take_backs: None,
+            failure: None,
         })
     };
     world.send(settle(1)).await;

@@ -146,6 +146,7 @@ async fn requests_reach_the_shard_in_order_with_settles_and_detaches() {
         ranges: vec![OffsetRange::new(Offset(0), Offset(1))],
         to: None,
         take_backs: None,
+        failure: None,
     };
     world.client.feed(ClientFrame::Settle(settle)).await.unwrap();
     let requests = [

@@ -235,6 +235,7 @@ async fn leader_accepts_no_publishes_or_settles_during_a_handover() {
         to: None,
         revocations_seen: None,
         annotations: None,
+        retry_after_ms: None,
         cause: Default::default(),
     };
     world.shard.handle_input(ShardInput::Settle(vec![settle]));

@@ -183,6 +183,7 @@ fn settle(number: u64, settlement: Settlement, (first, end): (u64, u64)) -> Cons
         to: (settlement == Settlement::Move).then_some(MOVE_TARGET),
         revocations_seen: None,
         annotations: None,
+        retry_after_ms: None,
         cause: Default::default(),
     }
 }

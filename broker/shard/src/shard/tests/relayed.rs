@@ -228,6 +228,7 @@ impl Served {
             to: None,
             revocations_seen: None,
             annotations: None,
+            retry_after_ms: None,
             cause: Default::default(),
         }]));
     }

@@ -118,6 +118,7 @@ impl ExclusiveFixture {
             to: None,
             revocations_seen: None,
             annotations: None,
+            retry_after_ms: None,
             cause: Default::default(),
             ranges: vec![OffsetRange::new(Offset(first), Offset(end))],
         };

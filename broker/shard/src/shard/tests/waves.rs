@@ -84,6 +84,7 @@ impl Leading {
             to: None,
             revocations_seen: None,
             annotations: None,
+            retry_after_ms: None,
             cause: Default::default(),
         }])));
     }

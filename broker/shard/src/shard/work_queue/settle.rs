@@ -36,7 +36,8 @@ pub(super) struct Settles {
 struct SettleBatch {
     acks: Vec<OffsetRange>,
     rejects: Vec<OffsetRange>,
-    requeues: BTreeMap<RequeueCause, Vec<OffsetRange>>,
+    /// By cause, and by the delay that their consumer has chosen.
+    requeues: BTreeMap<(RequeueCause, Option<u64>), Vec<OffsetRange>>,
     /// The settles to confirm on commit.
     to_confirm: Vec<SettleId>,
 }
@@ -46,7 +47,12 @@ impl SettleBatch {
         match settle.settlement {
             Settlement::Ack => self.acks.extend(ranges),
             Settlement::Reject => self.rejects.extend(ranges),
-            Settlement::Return => self.requeues.entry(settle.cause).or_default().extend(ranges),
+            Settlement::Return => {
+                self.requeues
+                    .entry((settle.cause, settle.retry_after_ms))
+                    .or_default()
+                    .extend(ranges);
+            }
             // Moves are appended as transfer records instead.
             Settlement::Move => {}
         }
@@ -134,9 +140,14 @@ impl Settles {
             }
         };
         let mut requeues = Vec::new();
-        for (cause, ranges) in batch.requeues {
+        for ((cause, delay_ms), ranges) in batch.requeues {
             let now_ms = requeue_time_ms(log, ctx);
-            requeues.extend(log.machine_mut().requeue_because(cause, merged(ranges), now_ms));
+            requeues.extend(log.machine_mut().requeue_because(
+                cause,
+                delay_ms,
+                merged(ranges),
+                now_ms,
+            ));
         }
         self.end = append_outcomes(log, ctx, acks.into_iter().chain(rejects).chain(requeues));
         log.trace_settles_appended(self.end);
