@@ -204,7 +204,7 @@ mod tests {
     async fn a_staged_queue_has_its_coming_ttl_and_no_length_limit_until_the_batch_is_set() {
         let broker = TestBroker::new().await;
         broker.set_format(FORMAT).await;
-        broker.until("it is finalized", |catalog| catalog.is_finalized()).await;
+        broker.catalog.catch_up(Instant::now() + TEST_TIMEOUT).await.unwrap();
         broker.declare("old").await;
         put(&broker, &batch(1, 2)).await.unwrap();
         let mut staged = batch(50, 40);
@@ -225,7 +225,7 @@ mod tests {
     async fn only_staging_needs_a_finalized_upgrade() {
         let broker = TestBroker::new().await;
         broker.set_format(FORMAT_PREVIOUS).await;
-        broker.until("it is not finalized", |catalog| !catalog.is_finalized()).await;
+        broker.catalog.catch_up(Instant::now() + TEST_TIMEOUT).await.unwrap();
         let mut staged = batch(5, 7);
         staged.staged_for = Some(vec![queue("new")]);
         assert_eq!(put(&broker, &staged).await, Err(ErrorCode::NotAllowed));
