@@ -43,7 +43,8 @@ impl PublishOrigin for Answer {
 
 #[tokio::test]
 async fn leader_stores_every_message_and_refuses_the_same_ones_in_a_resend() {
-    let (mut world, log) = (World::with(|_| {}), topic_log::id(1));
+    let mut world = World::with(|config| config.segment_bytes = 8 * 1024 * 1024);
+    let log = topic_log::id(1);
     world.reads_of(log, state(Some(1), &[1]), 0);
     world.until(|it| it.shard.queues[&log].log().replica().serving_epoch().is_some()).await;
     // The large body needs a record of its own.
