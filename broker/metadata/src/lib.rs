@@ -26,6 +26,7 @@ pub mod test_support;
 #[cfg(test)]
 mod tests;
 pub mod users;
+mod wall_clock;
 
 pub use cache::effective::{DEFAULT_EXPIRES_ARGUMENT, declared_options};
 pub use cache::event_exchange::EVENT_ADDRESS;
@@ -41,10 +42,10 @@ pub use declare::exchanges::Unless;
 pub use declare::groups::is_same_grouped_queue;
 pub use declare::parameters::ParameterChange;
 pub use declare::policies::POLICIES_MAX;
-pub use declare::queues::now_ms;
 pub use declare::streams::is_same_stream;
 pub use declare::tombstones::TombstoneMaintenance;
 pub use declare::virtual_host_deletion::DeletionStep;
 pub use report::inventory::{Inventory, QueueRecord};
 pub use report::links::{Federated, LinkDefinitions, LinkSources};
 pub use report::rebalance::Placements;
+pub use wall_clock::now_ms;

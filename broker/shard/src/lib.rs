@@ -2,7 +2,6 @@
 //! not talk to the coordinator, so the simulator can run it unchanged.
 
 pub mod cluster_time;
-pub mod full_sessions;
 pub mod names;
 pub mod publish;
 pub mod retry_floors;

@@ -93,6 +93,10 @@ impl PacedPipe {
                 return Ok(false);
             }
             if events.contains(PollFlags::OUT) {
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "no event says that a pipe is empty"
+                )]
                 std::thread::sleep((self.progress_at.elapsed() / 4).clamp(PAUSE_MIN, PAUSE_MAX));
             }
         }

@@ -106,10 +106,27 @@ impl Connection {
         self.send(&BrokerFrame::Failure { id, error });
     }
 
-    /// The welcome allows no keyed publishes, so all messages of a frame have one routing key.
-    fn handle_publish(&mut self, publish: Publish) -> Result<(), Failure> {
-        let Publish { producer, first, exchange, routing_key, messages, .. } = publish;
-        let range = SeqRange { first, last: Seq(first.0 + u64::from(messages.count()) - 1) };
+    fn handle_publish(&mut self, mut publish: Publish) -> Result<(), Failure> {
+        while let Some((routing_key, messages)) =
+            publish.messages.split_by_key(&publish.routing_key)
+        {
+            let first = publish.first;
+            publish.first = Seq(first.0 + u64::from(messages.count()));
+            let range = SeqRange { first, last: Seq(publish.first.0 - 1) };
+            self.store(&publish, range, &routing_key, &messages)?;
+        }
+        Ok(())
+    }
+
+    /// Confirms or refuses the part of `publish` that has one routing key.
+    fn store(
+        &mut self,
+        publish: &Publish,
+        range: SeqRange,
+        routing_key: &RoutingKey,
+        messages: &MessageBlock,
+    ) -> Result<(), Failure> {
+        let producer = publish.producer;
         if self.broker.0.lock().refused_keys.contains(routing_key.as_str()) {
             let text = format!("the mock refuses messages to {routing_key}");
             let error = ErrorBody::not_done(ErrorCode::AccessRefused, text);
@@ -122,7 +139,7 @@ impl Connection {
                 headers: stored.headers,
                 properties,
                 schedule: None,
-                exchange: Some(exchange.clone()),
+                exchange: Some(publish.exchange.clone()),
                 routing_key: Some(routing_key.clone()),
             };
             self.broker.0.lock().published.push(message.clone());
@@ -170,7 +187,7 @@ fn welcome() -> Welcome {
         message_bytes_max: MESSAGE_BYTES_MAX as u32,
         brokers: Vec::new(),
         proof: None,
-        keyed: false,
+        keyed: true,
         schedules: true,
     }
 }

@@ -232,10 +232,10 @@ async fn consumer_timeout_of_the_queue_is_the_default_limit() {
 #[tokio::test]
 async fn shutdown_ends_a_hung_handler_at_its_limit() {
     let (mut leader, consumer) = Leader::delivering(client_builder(), &["hangs"]).await;
-    let (started, mut has_started) = mpsc::unbounded_channel();
+    let (started, mut has_started) = mpsc::channel(1);
     let worker = consumer.worker().shutdown_timeout(Duration::from_millis(50));
     let worker = worker.until(async move { has_started.recv().await }).run(move |delivery| {
-        started.send(()).unwrap();
+        started.try_send(()).unwrap();
         hang_on_first(delivery)
     });
     let worker = tokio::spawn(worker);

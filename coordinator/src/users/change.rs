@@ -33,6 +33,7 @@ const CAS_ATTEMPTS_MAX: usize = 20;
 
 /// A change to one user.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a request holds only a few changes")]
 pub enum UserChange {
     Add {
         credentials: Credentials,

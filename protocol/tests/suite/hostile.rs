@@ -227,6 +227,7 @@ fn fields_of_a_later_version_are_skipped() {
                 | "PublishResent"
                 | "Settle"
                 | "SettleByMoving"
+                | "SettleAfterTakenBack"
         )
     };
     for (name, frame) in

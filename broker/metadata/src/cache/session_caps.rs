@@ -8,7 +8,7 @@ use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{Offset, QueueId, Seq, SeqRange};
 use bellwether_protocol::topic_log::is_topic_log_id;
-use bellwether_shard::full_sessions::{Content, SessionPort};
+use bellwether_shard::shard::full_sessions::{Content, SessionPort};
 use bellwether_shard::shard::input::{PublishOrigin, QueuePublish};
 
 use super::Catalog;

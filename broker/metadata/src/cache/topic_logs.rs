@@ -11,8 +11,8 @@ use bellwether_protocol::ids::{BrokerId, Epoch, Offset, QueueId};
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::{EXCHANGE, exchange_name, is_topic_log_id, queue_name};
-use bellwether_shard::full_sessions::Content;
 use bellwether_shard::publish::Leadership;
+use bellwether_shard::shard::full_sessions::Content;
 use bellwether_shard::shard::input::QueuePublish;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -36,12 +36,12 @@ pub trait TopicSubscribers: Send + Sync {
         false
     }
 
-    /// See [`bellwether_shard::full_sessions::SessionPort::decide`].
+    /// See [`bellwether_shard::shard::full_sessions::SessionPort::decide`].
     fn decide(&self, _log: QueueId, _contents: &[Content], _first: Offset) -> Option<Vec<bool>> {
         None
     }
 
-    /// See [`bellwether_shard::full_sessions::SessionPort::check_after_commit`].
+    /// See [`bellwether_shard::shard::full_sessions::SessionPort::check_after_commit`].
     fn check_after_commit(self: Arc<Self>, _publish: &mut QueuePublish, _is_resend: bool) {}
 
     /// Changes soon after a subscription was added to any topic log.

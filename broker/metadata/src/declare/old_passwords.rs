@@ -8,8 +8,8 @@ use bellwether_protocol::names::UserName;
 use tracing::warn;
 
 use super::Declarations;
-use super::queues::now_ms;
 use crate::users::Users;
+use crate::wall_clock::now_ms;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

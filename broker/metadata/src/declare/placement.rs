@@ -12,9 +12,9 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, Epoch, Member, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 
-use super::queues::now_ms;
 use super::{Declarations, queue_limits};
 use crate::cache::tree::{PlacementCandidates, Tree};
+use crate::wall_clock::now_ms;
 
 /// The definition and initial state of a queue that is about to be created.
 pub struct Plan {

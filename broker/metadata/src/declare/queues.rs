@@ -2,7 +2,6 @@
 //! atomically.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bellwether_coordinator::coordinator::{Conflict, Coordinator, Path, ReadError, Version, Write};
 use bellwether_coordinator::paths;
@@ -331,12 +330,6 @@ pub(super) fn check_options(options: &QueueOptions) -> Result<(), ErrorBody> {
         )),
         _ => Ok(()),
     }
-}
-
-/// Milliseconds since the Unix epoch.
-pub fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub fn create(path: &Path, bytes: bytes::Bytes) -> Write {

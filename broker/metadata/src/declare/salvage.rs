@@ -15,10 +15,11 @@ use bellwether_protocol::names::{QueueName, VirtualHost};
 use tokio::time::Instant;
 
 use super::Declarations;
-use super::queues::{RACES_MAX, now_ms, raced};
+use super::queues::{RACES_MAX, raced};
 use super::writes::Decision;
 use crate::cache::lookups::no_such_queue;
 use crate::cache::refresh::{REQUEST_TIMEOUT, unavailable};
+use crate::wall_clock::now_ms;
 
 impl Declarations {
     /// The queue's id and current state, and the live brokers.

@@ -14,10 +14,11 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::Declarations;
-use super::queues::{RACES_MAX, now_ms, raced};
+use super::queues::{RACES_MAX, raced};
 use super::writes::Decision;
 use crate::cache::lookups::no_such_queue;
 use crate::cache::refresh::REQUEST_TIMEOUT;
+use crate::wall_clock::now_ms;
 
 impl Declarations {
     /// Records that `user` has dealt with the unclean election of `epoch`. Idempotent.

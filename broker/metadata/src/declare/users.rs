@@ -14,10 +14,11 @@ use tokio::time::Instant;
 
 use super::Declarations;
 use super::blank_names::check_not_blank;
-use super::queues::{now_ms, raced};
+use super::queues::raced;
 use super::writes::Decision;
 use crate::cache::refresh::REQUEST_TIMEOUT;
 use crate::users::being_deleted;
+use crate::wall_clock::now_ms;
 
 impl Declarations {
     /// Applies a change to a user. With `keep_administrator`, refuses a change that would leave no

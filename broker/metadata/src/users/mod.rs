@@ -25,7 +25,7 @@ pub(crate) use self::changes::log_user_changes;
 pub use self::deletions::{Deletions, being_deleted};
 pub use self::outside::{Outside, OutsideCredentials, service_unavailable};
 pub(crate) use self::pattern_cache::PatternCache;
-use crate::declare::queues::now_ms;
+use crate::wall_clock::now_ms;
 
 /// One user. The `Arc` stays the same until the user changes.
 #[derive(Debug)]

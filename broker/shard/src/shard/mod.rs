@@ -17,6 +17,7 @@ mod context;
 pub mod dead_letter_port;
 mod disk_space;
 mod dispatch;
+pub mod full_sessions;
 mod guard;
 pub mod input;
 #[cfg(any(test, feature = "test-support"))]

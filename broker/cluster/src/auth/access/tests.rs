@@ -372,7 +372,7 @@ fn requests() -> Vec<Request> {
 fn each_request_is_denied_by_default_and_allowed_by_exactly_its_permissions() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 74, "add new request kinds to `requests()` and update this count");
+    assert_eq!(kinds.len(), 75, "add new request kinds to `requests()` and update this count");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

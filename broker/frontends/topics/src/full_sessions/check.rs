@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Seq, SeqRange};
-use bellwether_shard::full_sessions::{contents_of, refusal, refused_ranges};
+use bellwether_shard::shard::full_sessions::{contents_of, refusal, refused_ranges};
 use bellwether_shard::shard::input::{PublishOrigin, QueuePublish};
 use bellwether_topics::{Content, NodeId};
 use tokio::runtime::Handle;

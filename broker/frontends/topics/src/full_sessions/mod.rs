@@ -49,7 +49,7 @@ impl FullSessions {
     }
 }
 
-/// See [`bellwether_shard::full_sessions::SessionPort::decide`].
+/// See [`bellwether_shard::shard::full_sessions::SessionPort::decide`].
 pub(super) fn decide(hub: &Hub, contents: &[Content], first: u64) -> Option<Vec<bool>> {
     if hub.is_outdated() {
         return None;

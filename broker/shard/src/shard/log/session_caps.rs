@@ -14,8 +14,8 @@ use bellwether_protocol::names::ProducerName;
 use bellwether_topics::Content;
 
 use super::ReplicatedLog;
-use crate::full_sessions::{contents_of, refusal, refused_ranges};
 use crate::shard::context::ShardContext;
+use crate::shard::full_sessions::{contents_of, refusal, refused_ranges};
 use crate::shard::input::{PublishOrigin, QueuePublish};
 
 /// A record of marked messages ends before this size, which a keyed record may have.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::full_sessions::{Content, SessionPort};
+use crate::shard::full_sessions::{Content, SessionPort};
 use crate::shard::input::{PublishOrigin, QueuePublish};
 
 /// Refuses the messages whose body is `full`.

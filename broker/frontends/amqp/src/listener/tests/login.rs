@@ -36,9 +36,10 @@ async fn both_password_mechanisms_check_the_password() {
 #[tokio::test]
 async fn there_is_no_default_user_and_an_unknown_one_looks_like_a_wrong_password() {
     let server = Server::start(|_| {}).await;
-    let unknown = assert_close(server.log_in("guest", "guest").await.1, 403, "bellwether user add");
+    assert_close(server.log_in("guest", "guest").await.1, 403, "bellwether user add");
+    let unknown = assert_close(server.log_in("nobody", "pen").await.1, 403, "wrong password");
     assert_eq!(assert_close(server.log_in("alice", "pen").await.1, 403, ""), unknown);
-    assert_eq!(server.gate.metrics.logins_failed.get(), 2);
+    assert_eq!(server.gate.metrics.logins_failed.get(), 3);
 }
 
 #[tokio::test]
