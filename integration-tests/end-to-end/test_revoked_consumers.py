@@ -3,6 +3,7 @@
 import os
 import subprocess
 import threading
+import time
 import unittest
 from contextlib import closing
 
@@ -135,12 +136,20 @@ class RevokedConsumers(unittest.TestCase):
 
     def deny_until_all_are_held(self):
         self.service.denied = set(SOURCES)
-
-        def are_held():
-            return self.server.log.read_text().count("holding the deliveries") == len(SOURCES)
-
-        self.publish_until("all are held", are_held)
+        self.publish_until("all are held", self.are_all_held)
         self.publish(b"<held>")
+
+    def are_all_held(self):
+        return self.server.log.read_text().count("holding the deliveries") == len(SOURCES)
+
+    def test_a_slow_denial_lets_nothing_through_to_idle_consumers(self):
+        self.service.denied = set(SOURCES)
+        self.service.delay = 1.2
+        # Nothing shows that an answer has expired, because an idle consumer causes no request.
+        time.sleep(6)
+        self.publish(b"<held>")
+        eventually("all are held", self.are_all_held)
+        self.assertEqual(set(self.lacking(b"<held>")), set(SOURCES))
 
     def test_a_lasting_denial_ends_them_and_loses_nothing(self):
         self.deny_until_all_are_held()

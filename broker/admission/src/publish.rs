@@ -1,6 +1,5 @@
 //! The rules for publishes: the address, the message's size, the memory alarm, and the trace span.
 
-use std::borrow::Borrow;
 use std::time::Instant;
 
 use bellwether_cluster::auth::ResourceKind;
@@ -44,15 +43,6 @@ impl AddressPermit {
     }
 }
 
-impl std::ops::BitAnd for AddressPermit {
-    type Output = AddressPermit;
-
-    /// The permit for a message that has both keys.
-    fn bitand(self, other: AddressPermit) -> AddressPermit {
-        AddressPermit { spares_subscribers: self.spares_subscribers || other.spares_subscribers }
-    }
-}
-
 impl MessagePermit {
     /// See [`AddressPermit::OF_BROKER`].
     pub const OF_BROKER: MessagePermit = MessagePermit(());
@@ -84,25 +74,25 @@ impl Admission {
     #[inline]
     pub fn restrict(
         &self,
-        permit: AddressPermit,
-        (exchange, keys): (&ExchangeName, &[RoutingKey]),
-        headers: impl IntoIterator<Item = Option<impl Borrow<Bytes>>>,
+        exchange: &ExchangeName,
+        keys: &[RoutingKey],
+        headers: impl IntoIterator<Item = Option<Bytes>>,
         queues: &mut Vec<QueueId>,
     ) -> Result<(), Refusal> {
-        if !permit.spares_subscribers {
+        let (rights, catalog) = (self.rights(), self.catalog());
+        if !keys.iter().any(|key| rights.must_spare_subscribers(exchange, key)) {
             return Ok(());
         }
-        let check =
-            || keys.iter().try_for_each(|key| self.rights().may_reach_subscribers(exchange, key));
+        let check = || keys.iter().try_for_each(|key| rights.may_reach_subscribers(exchange, key));
         // A delayed exchange routes later, without the publisher's permissions.
-        if queues.iter().any(|queue| self.catalog().is_delay_queue(*queue)) {
+        if queues.iter().any(|queue| catalog.is_delay_queue(*queue)) {
             return self.permit("publish to", exchange, check());
         }
         let Some(at) = queues.iter().copied().position(is_topic_log_id) else { return Ok(()) };
+        let log = [queues[at]];
         let is_wanted =
-            |headers: Option<&Bytes>| !self.catalog().is_unwanted(&queues[at..=at], keys, headers);
-        let wanted =
-            headers.into_iter().filter(|it| is_wanted(it.as_ref().map(Borrow::borrow))).count();
+            |headers: &Option<Bytes>| !catalog.is_unwanted(&log, keys, headers.as_ref());
+        let wanted = headers.into_iter().filter(is_wanted).count();
         if wanted > 0 {
             let Err(error) = check() else { return Ok(()) };
             // After an outage the subscribers may be owed the message, so it is not confirmed (G1).

@@ -176,6 +176,10 @@ impl Answers {
         self.ttl
     }
 
+    pub fn timeout(&self) -> Duration {
+        self.client.timeout()
+    }
+
     pub fn is_down(&self) -> bool {
         self.client.is_down()
     }

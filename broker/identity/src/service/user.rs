@@ -147,6 +147,11 @@ impl ServiceUser {
         self.answers.ttl()
     }
 
+    /// The limit for one request.
+    pub fn timeout(&self) -> Duration {
+        self.answers.timeout()
+    }
+
     /// Whether the last requests to the service have failed.
     pub fn is_down(&self) -> bool {
         self.answers.is_down()

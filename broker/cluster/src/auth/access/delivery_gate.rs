@@ -3,7 +3,8 @@
 //!
 //! *Invariants:*
 //! - The gate never blocks its caller, and drops no message: the caller keeps what it holds back.
-//! - Only a denial closes it for longer than [`ANSWER_WAIT_MAX`], and only an `allow` then opens it.
+//! - Only a denial closes it for longer than the service's `timeout`, and only an `allow` then opens
+//!   it.
 //! - Only a second denial, `cache-ttl` after the first and with no `allow` between, ends a consumer.
 
 use std::pin::pin;
@@ -20,8 +21,12 @@ use tracing::info;
 
 use super::Rights;
 
-/// How long deliveries wait for an answer, before they go on under the expired one.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
+/// A consumer is busy if a message is due for it this soon after its answer has expired.
+const BUSY_WITHIN: Duration = Duration::from_secs(1);
+
+/// How long a busy consumer waits for an answer, before it goes on under the expired one. Any other
+/// consumer may have been revoked long ago, so it waits for the service's `timeout`.
+const BUSY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The pause after a check that got no verdict.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
@@ -61,12 +66,14 @@ struct State {
     phase: Phase,
 }
 
-/// A task asks the service in every phase but `Answered`.
+/// A task asks the service in the phases `Holding` and `Overdue`.
 #[derive(Clone, Copy)]
 enum Phase {
     Answered {
         until: Instant,
     },
+    /// Closed, because no cached answer passes the check.
+    Unanswered,
     /// Closed, for a first answer or after a denial.
     Holding,
     /// Open, because the service is slow or down.
@@ -84,7 +91,7 @@ impl DeliveryGate {
     #[must_use]
     pub fn new(rights: &Arc<Rights>, check: ReadCheck, owner: GateOwner) -> Option<DeliveryGate> {
         let service = Arc::clone(rights.outside()?.identity.service.as_ref()?);
-        let phase = Phase::Answered { until: cached_until(rights, &check) };
+        let phase = cached_phase(rights, &check);
         Some(DeliveryGate(Arc::new(Shared {
             rights: Arc::clone(rights),
             service,
@@ -100,6 +107,7 @@ impl DeliveryGate {
         let phase = self.0.state.lock().phase;
         match phase {
             Phase::Answered { until } => Instant::now() < until || is_due() && self.begin_check(),
+            Phase::Unanswered => is_due() && self.begin_check(),
             Phase::Holding => false,
             Phase::Overdue => true,
         }
@@ -108,11 +116,11 @@ impl DeliveryGate {
     /// Replaces the check. A denial of the former check stays in force, because the messages that
     /// it holds back would otherwise pass.
     pub fn set_check(&self, check: ReadCheck) {
-        let cached = cached_until(&self.0.rights, &check);
+        let cached = cached_phase(&self.0.rights, &check);
         let mut state = self.0.state.lock();
         state.check = check;
-        if let Phase::Answered { until } = &mut state.phase {
-            *until = cached;
+        if matches!(state.phase, Phase::Answered { .. } | Phase::Unanswered) {
+            state.phase = cached;
         }
     }
 
@@ -120,13 +128,15 @@ impl DeliveryGate {
     fn begin_check(&self) -> bool {
         let is_down = self.0.service.is_down();
         let mut state = self.0.state.lock();
-        if !matches!(state.phase, Phase::Answered { .. }) {
-            return false;
-        }
+        let wait = match state.phase {
+            Phase::Answered { until } if until.elapsed() < BUSY_WITHIN => BUSY_WAIT_MAX,
+            Phase::Answered { .. } | Phase::Unanswered => self.0.service.timeout(),
+            Phase::Holding | Phase::Overdue => return false,
+        };
         state.phase = if is_down { Phase::Overdue } else { Phase::Holding };
         let (shared, check) = (Arc::clone(&self.0), Arc::clone(&state.check));
         self.0.runtime.spawn(async move {
-            shared.dropped.run_until_cancelled(shared.check_again(&check)).await;
+            shared.dropped.run_until_cancelled(shared.check_again(&check, wait)).await;
         });
         is_down
     }
@@ -139,9 +149,9 @@ impl Drop for DeliveryGate {
 }
 
 impl Shared {
-    async fn check_again(&self, check: &ReadCheck) {
+    async fn check_again(&self, check: &ReadCheck, wait: Duration) {
         let mut asking = pin!(self.ask(check));
-        let verdict = match timeout(ANSWER_WAIT_MAX, &mut asking).await {
+        let verdict = match timeout(wait, &mut asking).await {
             Ok(verdict) => verdict,
             Err(_) => {
                 self.state.lock().phase = Phase::Overdue;
@@ -190,21 +200,20 @@ impl Shared {
     }
 
     fn open(&self, checked: &ReadCheck, until: Instant) {
-        let now = Instant::now();
+        let until = until.max(Instant::now() + OPEN_MIN);
         let mut state = self.state.lock();
         let is_current = Arc::ptr_eq(checked, &state.check);
-        let until = if is_current { until.max(now + OPEN_MIN) } else { now };
-        state.phase = Phase::Answered { until };
+        state.phase = if is_current { Phase::Answered { until } } else { Phase::Unanswered };
         drop(state);
         (self.owner.wake)();
     }
 }
 
-/// Until when the cached answers pass `check`.
-fn cached_until(rights: &Rights, check: &ReadCheck) -> Instant {
+/// Whether the cached answers pass `check`, and until when.
+fn cached_phase(rights: &Rights, check: &ReadCheck) -> Phase {
     match known_verdict(rights, check, &Arc::default()) {
-        Some(Verdict::Allowed { until }) => until,
-        Some(Verdict::Denied(_) | Verdict::Unavailable) | None => Instant::now(),
+        Some(Verdict::Allowed { until }) => Phase::Answered { until },
+        Some(Verdict::Denied(_) | Verdict::Unavailable) | None => Phase::Unanswered,
     }
 }
 

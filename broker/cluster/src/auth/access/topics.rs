@@ -42,13 +42,13 @@ impl Rights {
     }
 
     /// Both Sparkplug spellings reach the same devices, so the dotted one must get around no rule.
-    pub(super) fn permission_spelling<'a>(&self, key: &'a str) -> Cow<'a, str> {
+    fn permission_spelling<'a>(&self, key: &'a str) -> Cow<'a, str> {
         let escapes = || self.catalog.as_ref().is_some_and(|it| it.0.escapes_sparkplug());
         let escaped = sparkplug::escaped(key, '.').filter(|_| escapes());
         escaped.map_or(Cow::Borrowed(key), Cow::Owned)
     }
 
-    pub(super) fn check_stored_key(
+    fn check_stored_key(
         &self,
         operation: Operation,
         exchange: &ExchangeName,

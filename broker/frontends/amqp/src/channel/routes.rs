@@ -215,9 +215,8 @@ impl Address {
         let Route { exchange, routing_key, .. } = &*self.route;
         let keys: Vec<_> =
             std::iter::once(routing_key).chain(&message.extra_keys).cloned().collect();
-        let mut permit = self.route.permit;
         for key in &keys {
-            permit = permit & client.admission.cached_address(exchange, key).map_err(refused)?;
+            client.admission.cached_address(exchange, key).map_err(refused)?;
         }
         let headers = message.headers.as_ref();
         let targets = client.service.catalog.route_keys(&client.host, exchange, &keys, headers);
@@ -226,7 +225,7 @@ impl Address {
             _ => exception(error),
         })?;
         let queues = &mut targets.queues;
-        client.admission.restrict(permit, (exchange, &keys), [headers], queues).map_err(refused)?;
-        Ok(route(client, permit, exchange.clone(), routing_key.clone(), targets))
+        client.admission.restrict(exchange, &keys, [headers.cloned()], queues).map_err(refused)?;
+        Ok(route(client, self.route.permit, exchange.clone(), routing_key.clone(), targets))
     }
 }

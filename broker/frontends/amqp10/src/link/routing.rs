@@ -156,10 +156,10 @@ async fn route_keys(
     headers: Option<Bytes>,
 ) -> Result<Arc<Route>, Exception> {
     let catalog = &client.service.catalog;
-    let mut permit = client.admission.address(&exchange, &keys[0]).map_err(refused)?;
+    let permit = client.admission.address(&exchange, &keys[0]).map_err(refused)?;
     let mut missing = Vec::new();
     for key in &keys {
-        permit = permit & client.admission.address(&exchange, key).map_err(refused)?;
+        client.admission.address(&exchange, key).map_err(refused)?;
         if exchange.is_default() && catalog.route(&client.host, &exchange, key).is_err() {
             missing.push(key);
         }
@@ -173,11 +173,7 @@ async fn route_keys(
     client.prepare_to_retain(&exchange, headers.as_ref()).await?;
     let mut targets =
         catalog.route_keys(&client.host, &exchange, &keys, headers.as_ref()).map_err(exception)?;
-    let queues = &mut targets.queues;
-    client
-        .admission
-        .restrict(permit, (&exchange, &keys), [headers.as_ref()], queues)
-        .map_err(refused)?;
+    client.admission.restrict(&exchange, &keys, [headers], &mut targets.queues).map_err(refused)?;
     let run_limit = catalog.run_limit(&targets);
     Ok(Arc::new(Route {
         exchange,

@@ -350,8 +350,10 @@ fn look_up(
             (catalog.route_keys(host, exchange, std::slice::from_ref(key), headers)?, false)
         }
     };
-    let address = (exchange, std::slice::from_ref(key));
-    client.admission.restrict(permit, address, [headers], &mut targets.queues)?;
+    if permit.spares_subscribers() {
+        let keys = std::slice::from_ref(key);
+        client.admission.restrict(exchange, keys, [headers.cloned()], &mut targets.queues)?;
+    }
     let run_limit = catalog.run_limit(&targets);
     let route = Route {
         exchange: exchange.clone(),

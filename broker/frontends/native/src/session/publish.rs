@@ -203,10 +203,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             if permit.spares_subscribers()
                 && let CachedRoute::To(targets) | CachedRoute::InRuns(targets, _) = &mut route
             {
-                let all = (&publish, 0..publish.messages.count());
-                subscribers::restrict(&self.admission, permit, all, Arc::make_mut(targets))?;
+                let all = 0..publish.messages.count();
+                subscribers::restrict(&self.admission, &publish, all, Arc::make_mut(targets))?;
             }
-            Ok((permit, route))
+            Ok(route)
         });
         let removed_bytes = sent_bytes - publish.messages.len();
         let producer = publish.producer;
@@ -217,14 +217,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     /// With header routing, each message is routed separately.
-    fn pass_to_publisher(
-        &mut self,
-        mut publish: Publish,
-        route: Result<(AddressPermit, CachedRoute), ErrorBody>,
-    ) {
-        let sparing =
-            route.as_ref().ok().map(|(permit, _)| *permit).filter(|it| it.spares_subscribers());
-        let route = route.map(|(_, route)| route);
+    fn pass_to_publisher(&mut self, mut publish: Publish, route: Result<CachedRoute, ErrorBody>) {
         let traced = traced(&self.service, &publish);
         let now = Instant::now();
         let (counts, messages) = (&mut self.publishing.exchange_counts, publish.messages.count());
@@ -271,13 +264,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     let producer = name.as_ref().map(|name| (name, *first));
                     let mut runs =
                         catalog.route_each(host, exchange, routing_key, messages, producer)?;
-                    if let Some(permit) = sparing {
-                        let mut end = 0;
-                        for (count, to) in &mut runs {
-                            end += *count;
-                            let run = (publish, end - *count..end);
-                            subscribers::restrict(&self.admission, permit, run, to)?;
-                        }
+                    let mut end = 0;
+                    for (count, to) in &mut runs {
+                        end += *count;
+                        subscribers::restrict(&self.admission, publish, end - *count..end, to)?;
                     }
                     for (_, to) in
                         runs.iter_mut().filter(|(_, to)| publish.mandatory && !to.queues.is_empty())

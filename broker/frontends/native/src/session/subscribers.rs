@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use bellwether_admission::{AddressPermit, Admission};
+use bellwether_admission::Admission;
 use bellwether_cluster::metadata::Catalog;
 use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -25,17 +25,17 @@ pub(super) fn may_reach(catalog: &Catalog, host: &VirtualHost, route: &CachedRou
     }
 }
 
-/// Reduces the queues of a frame's `messages` to those that `permit` covers.
+/// Reduces the queues of a frame's `messages` to those that the publisher may reach.
 pub(super) fn restrict(
     admission: &Admission,
-    permit: AddressPermit,
-    (publish, messages): (&Publish, Range<u32>),
+    publish: &Publish,
+    messages: Range<u32>,
     targets: &mut Targets,
 ) -> Result<(), ErrorBody> {
-    let address = (&publish.exchange, std::slice::from_ref(&publish.routing_key));
+    let keys = std::slice::from_ref(&publish.routing_key);
     let messages = publish.messages.iter().skip(messages.start as usize).take(messages.len());
     let headers = messages.map(|message| message.headers);
-    Ok(admission.restrict(permit, address, headers, &mut targets.queues)?)
+    Ok(admission.restrict(&publish.exchange, keys, headers, &mut targets.queues)?)
 }
 
 /// Whether any of the messages would reach no queue and no subscriber, and is not to be retained.
