@@ -109,13 +109,25 @@ class Pipes(CommandTest):
 
 
 class Publishes(CommandTest):
-    def test_a_missing_target_takes_nothing_and_a_missing_route_one_message(self):
+    def test_a_missing_target_or_route_takes_nothing(self):
         self.fill("source", 100)
-        for target, left in (("--queue typo", 100), ("--exchange typo", 100), ("--exchange amq.direct", 99)):
+        for target in ("--queue typo", "--exchange typo", "--exchange amq.typo", "--exchange amq.direct"):
             self.shell(f"b consume source | b publish {target}", code=1)
-            self.assertEqual(self.counts("source")["ready"], left)
+            self.assertEqual(self.counts("source")["ready"], 100)
         self.shell("b queue declare copy && b consume source | b publish --queue copy")
-        self.assertEqual(self.numbers("b consume copy"), list(range(2, 101)))
+        self.assertEqual(self.numbers("b consume copy"), list(range(1, 101)))
+
+    def test_what_a_full_target_refuses_stays_in_the_source(self):
+        self.fill("plenty", 100)
+        self.shell("b queue declare full --max-length 5 --overflow reject-publish")
+        self.shell("b consume plenty | b publish --queue full --timeout 2s", code=1)
+        self.assertEqual(self.numbers("b consume full && b consume plenty"), list(range(1, 101)))
+
+    def test_large_messages_pass_from_consume_to_publish(self):
+        self.shell("b queue declare big && b publish --queue big --count 3 --size 100000")
+        self.shell("b queue declare big-copy && b consume big | b publish --queue big-copy")
+        self.assertEqual(self.numbers("b consume big-copy | wc -lc"), [3, 300003])
+        self.assertEqual(self.counts("big")["ready"], 0)
 
     def test_a_message_without_a_route_fails_unless_that_is_allowed(self):
         self.assertIn("2 messages were dropped", self.shell("b publish --exchange amq.direct a b", 1).stderr)

@@ -467,6 +467,32 @@ class Policies(LossTest):
         self.assertEqual(self.cli(f"{limit} amq.fanout")["destroyed_messages"], 0)
         self.wait_for("dead", ready=6)
 
+    def test_a_target_that_passes_its_overflow_on_has_no_room(self):
+        self.declare("small", max_length=2, overflow="reject-publish-dlx", dead_letter_exchange="nowhere")
+        limit = "policy set short orders --max-length 4 --dead-letter-exchange= --dead-letter-routing-key small"
+        self.assertIn("queue small then overflows", self.refusal(limit))
+
+    def test_kept_messages_and_pending_dead_letters_count_as_destroyed(self):
+        def waiting(queue):
+            return self.cli(f"queue describe {queue}")["counts"]["dead_letters_waiting"]
+
+        route = {"dead-letter-exchange": "nowhere"}
+        safe = route | {"dead-letter-strategy": "at-least-once", "overflow": "reject-publish", "message-ttl": 1}
+        self.declare("pending", queue_type="quorum")
+        self.load({"name": "safe", "pattern": "^pending$", "definition": safe})
+        self.publish("", "pending", *range(3))
+        eventually("they are pending", lambda: waiting("pending") == 3)
+        changed = {"name": "safe", "pattern": "^pending$", "definition": route}
+        self.file.write_text(json.dumps({"policies": [changed]}))
+        self.assertIn("up to 3 from queue pending", self.refusal("restore FILE --replace"))
+
+        self.declare("keeper", dead_letter_exchange="nowhere")
+        self.publish("", "keeper", 1)
+        self.cli("get keeper --reject")
+        expiry = "policy set unused keeper --expires 1h"
+        eventually("it is kept", lambda: self.cli(f"{expiry} --dry-run")["destroyed_messages"] == 1)
+        self.assertIn("deletes queue keeper", self.refusal(expiry))
+
     def test_rabbitmqs_routes_never_ask_and_log_the_estimate(self):
         self.expect(201, self.http.put(f"/api/policies/{self.vhost}/p", policy("p", "orders", 0, 9)))
         self.expect(201, self.http.put(f"/api/operator-policies/{self.vhost}/o", policy("o", "mails", 0, 8)))

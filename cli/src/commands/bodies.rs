@@ -87,6 +87,10 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         Lines { input, raw, is_first: true }
     }
 
+    pub fn input(&self) -> &R {
+        &self.input
+    }
+
     /// Reads the next line, without its line ending.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let mut line = Vec::new();

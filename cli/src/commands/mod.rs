@@ -41,6 +41,7 @@ mod outage;
 mod output;
 mod paced_pipe;
 pub mod patterns;
+mod peeked_input;
 mod placement;
 pub mod policy;
 mod policy_change;

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use clap::Args;
 use indicatif::ProgressBar;
 use serde_json::json;
-use tokio::io::{BufReader, Stdin};
+use tokio::io::BufReader;
+use tokio::sync::watch;
 
 use super::ClientArgs;
 use super::binding_args::headers_of_json;
@@ -23,6 +24,7 @@ use super::bodies::{self, Lines};
 use super::confirms::{
     Confirms, Outcomes, Target, percentiles_json, percentiles_text, rate, rounded,
 };
+use super::peeked_input::PeekedInput;
 use super::publish_target;
 use super::search::export_file::ExportReader;
 use super::stream::partitioned;
@@ -35,6 +37,7 @@ use crate::values::{ByteSize, DurationArg, body_size, timestamp};
 
 /// How long to wait for the outcome of the first line of standard input before reading on.
 const FIRST_OUTCOME_WAIT: Duration = Duration::from_secs(2);
+const UNREAD_INPUT_NOTE: &str = "note: any further input was not published";
 
 /// Flags of `publish`.
 #[derive(Args, Debug)]
@@ -320,10 +323,13 @@ impl Publisher<'_> {
         signals: &mut Signals,
     ) -> Result<(Outcomes, Result<(), Failure>), Failure> {
         let (bar, seen) = (self.bar.clone(), Arc::clone(self.seen));
-        let mut confirms = Confirms::collect(move |_, _| {
+        let (report_outcome, mut last_outcome) = watch::channel((0, true));
+        let mut confirms = Confirms::collect(move |index, is_confirmed| {
             seen.resolved();
             bar.inc(1);
+            report_outcome.send_replace((index + 1, is_confirmed));
         });
+        let mut sent_count = 0;
         let mut pace = args.rate.map(RateLimiter::of);
         let mut wait = FIRST_OUTCOME_WAIT;
         let ended = loop {
@@ -332,14 +338,24 @@ impl Publisher<'_> {
                 Ok(None) => break Ok(()),
                 Err(failure) => break Err(failure),
             }
+            sent_count += 1;
+            if source.holds_message() {
+                match signals.interruptible(is_stored(&mut last_outcome, sent_count)).await {
+                    Ok(true) => (),
+                    Ok(false) => {
+                        self.bar.suspend(|| print_notice(UNREAD_INPUT_NOTE));
+                        break Ok(());
+                    }
+                    Err(failure) => break Err(failure),
+                }
+            }
             // All lines have one address, so reading on would only destroy more of them.
             if matches!(source, Source::Lines(_)) {
                 match confirms.target(std::mem::take(&mut wait)).await {
                     Target::Untried | Target::Reachable => (),
                     Target::Unrouted if args.allow_unroutable => (),
                     Target::Unrouted | Target::Refusing => {
-                        let note = "note: any further input was not published";
-                        self.bar.suspend(|| print_notice(note));
+                        self.bar.suspend(|| print_notice(UNREAD_INPUT_NOTE));
                         break Ok(());
                     }
                 }
@@ -372,11 +388,23 @@ impl Publisher<'_> {
     }
 }
 
+/// Waits for the outcome of message `number`, counted from 1. `last_outcome` has the number of the
+/// last message with an outcome, and whether it was confirmed.
+async fn is_stored(
+    last_outcome: &mut watch::Receiver<(u64, bool)>,
+    number: u64,
+) -> Result<bool, Failure> {
+    match last_outcome.wait_for(|(resolved, _)| *resolved >= number).await {
+        Ok(outcome) => Ok(outcome.1),
+        Err(_) => Err(Failure::not_done("the confirm collector has stopped")),
+    }
+}
+
 /// The source of message bodies.
 enum Source {
     Arguments(std::vec::IntoIter<String>),
     Files(std::vec::IntoIter<PathBuf>),
-    Lines(Lines<BufReader<Stdin>>),
+    Lines(Lines<BufReader<PeekedInput>>),
     Export(ExportReader),
     Generated { left: u64, body: Bytes },
 }
@@ -404,9 +432,14 @@ impl Source {
             }
             None => {
                 bodies::check_stdin_readers(1, &args.client)?;
-                Source::Lines(Lines::new(BufReader::new(tokio::io::stdin()), args.raw))
+                Source::Lines(Lines::new(BufReader::new(PeekedInput::open()?), args.raw))
             }
         })
+    }
+
+    /// Whether the last message leaves its source queue once the next one is read.
+    fn holds_message(&self) -> bool {
+        matches!(self, Source::Lines(lines) if lines.input().get_ref().holds_message())
     }
 
     fn length(&self) -> Option<u64> {

@@ -20,6 +20,9 @@ pub struct DropLimits {
     /// An operator's cap also bounds the messages that a queue keeps for lack of a route.
     kept_messages: u64,
     drops_kept_dead_letters: bool,
+    /// The limits beyond which `reject-publish-dlx` passes arriving dead letters on.
+    passes_on_messages: u64,
+    passes_on_bytes: u64,
     pub(super) dead_letters: Option<DeadLetterRoute>,
 }
 
@@ -52,6 +55,8 @@ impl DropLimits {
         };
         let limit = |key| settings.count(key).unwrap_or(UNLIMITED);
         let drops = kind == QueueType::Stream || settings.limits().overflow == Overflow::DropHead;
+        let passes_on = settings.text(key::OVERFLOW) == Some("reject-publish-dlx")
+            && settings.has(key::DEAD_LETTER_EXCHANGE);
         let route = |exchange: &str| DeadLetterRoute {
             exchange: exchange.to_owned(),
             routing_key: settings.text(key::DEAD_LETTER_KEY).map(str::to_owned),
@@ -66,6 +71,8 @@ impl DropLimits {
             kept_messages: caps.settings.count(key::MAX_LENGTH).unwrap_or(UNLIMITED),
             drops_kept_dead_letters: is_at_most_once(&settings)
                 || (kind == QueueType::Classic && rules.iter().any(is_skipped_at_most_once)),
+            passes_on_messages: if passes_on { limit(key::MAX_LENGTH) } else { UNLIMITED },
+            passes_on_bytes: if passes_on { limit(key::MAX_BYTES) } else { UNLIMITED },
             dead_letters: settings.text(key::DEAD_LETTER_EXCHANGE).map(route),
         }
     }
@@ -85,6 +92,7 @@ impl DropLimits {
     pub(super) fn is_tighter_than(&self, before: &DropLimits) -> bool {
         self.is_below(before)
             || self.expires_before(before)
+            || (self.releases_pending(before) && before.dead_letters.is_some())
             || self.kept_messages < before.kept_messages
             || (self.drops_kept_dead_letters && !before.drops_kept_dead_letters)
     }
@@ -97,6 +105,13 @@ impl DropLimits {
     /// Whether a change from `before` deletes an unused queue sooner.
     pub(super) fn expires_before(&self, before: &DropLimits) -> bool {
         self.unused_ms < before.unused_ms
+    }
+
+    /// Whether a change from `before` drops the pending dead letters that match no queue. They also
+    /// stay pending in a queue that has lost its dead-letter exchange.
+    pub(super) fn releases_pending(&self, before: &DropLimits) -> bool {
+        before.dead_letters.as_ref().is_none_or(|route| route.waits_for_route)
+            && self.dead_letters.as_ref().is_some_and(|route| !route.waits_for_route)
     }
 
     /// Whether [`DropLimits::excess`] depends on the messages' sizes.
@@ -128,7 +143,8 @@ impl DropLimits {
 
     /// Whether the queue drops nothing while it holds this much.
     pub(super) fn has_room_for(&self, messages: u64, bytes: u64) -> bool {
-        messages <= self.messages && bytes <= self.bytes
+        messages <= self.messages.min(self.passes_on_messages)
+            && bytes <= self.bytes.min(self.passes_on_bytes)
     }
 }
 

@@ -53,7 +53,8 @@ pub struct Loss {
     pub(crate) outline: Vec<(String, Option<u32>)>,
 }
 
-/// The ready messages that leave one queue.
+/// The ready messages, or the pending dead letters, that leave one queue.
+#[derive(Clone, Copy)]
 struct Excess<'a> {
     change: &'a QueueChange<'a>,
     activity: QueueActivity,
@@ -82,6 +83,7 @@ impl Loss {
         let now_ms = now_ms();
         let mut loss = Loss::default();
         let (mut excesses, mut kept, mut unknown, mut expiring) = (vec![], vec![], vec![], vec![]);
+        let mut pending = Vec::new();
         for (change, activity) in tightened.into_iter().zip(activities) {
             let (name, QueueChange { before, after, .. }) = (change.name(), change);
             let Some(activity) = activity else {
@@ -93,24 +95,30 @@ impl Loss {
             if excess > 0 {
                 excesses.push(Excess { change, activity, messages: excess });
             }
+            if after.releases_pending(before) && activity.dead_letters_waiting > 0 {
+                pending.push(Excess { change, activity, messages: activity.dead_letters_waiting });
+            }
             let of_kept = after.kept_excess(before, &activity);
             if of_kept > 0 {
                 kept.push(format!("{of_kept} of queue {name}"));
                 loss.dropped_messages += of_kept;
                 loss.destroy(name, of_kept);
             }
-            if after.expires_before(before) && activity.consumers == 0 && activity.ready > 0 {
-                expiring.push(format!("queue {name} with {}", messages(activity.ready)));
+            let held = activity.ready + activity.kept.unwrap_or_default().messages();
+            if after.expires_before(before) && activity.consumers == 0 && held > 0 {
+                expiring.push(format!("queue {name} with {}", messages(held)));
                 loss.deleted_queues += 1;
-                loss.destroy(name, activity.ready - excess);
+                loss.destroy(name, held - excess - of_kept);
             }
         }
-        let routes = match excesses.iter().any(|it| it.change.after.dead_letters.is_some()) {
+        let leaving = [excesses.as_slice(), pending.as_slice()].concat();
+        let routes = match leaving.iter().any(|it| it.change.after.dead_letters.is_some()) {
             true => Routes::read(client, additions).await?,
             false => Routes::default(),
         };
-        let fills = fills(changes, additions, &excesses, &routes);
+        let fills = fills(changes, additions, &leaving, &routes);
         loss.add_excesses(excesses, &routes, &fills);
+        loss.add_pending(&pending, &routes, &fills);
         loss.outline.sort_unstable();
         loss.is_unknown = !unknown.is_empty();
         loss.warn("this discards kept messages:", &kept);
@@ -178,6 +186,25 @@ impl Loss {
         self.warn(&intro, &[destroying, sparing].concat());
     }
 
+    fn add_pending(
+        &mut self,
+        pending: &[Excess<'_>],
+        routes: &Routes,
+        fills: &BTreeMap<&str, Fill<'_>>,
+    ) {
+        let mut texts = Vec::new();
+        for Excess { change, messages, .. } in pending {
+            let Some(route) = &change.after.dead_letters else { continue };
+            let (is_destroyed, how) = fate(route, routes, fills);
+            if is_destroyed {
+                self.dropped_messages += *messages;
+                self.destroy(change.name(), *messages);
+                texts.push(format!("up to {messages} from queue {}{how}", change.name()));
+            }
+        }
+        self.warn("this releases pending dead letters:", &texts);
+    }
+
     fn destroy(&mut self, queue: &str, messages: u64) {
         self.destroyed_messages += messages;
         self.outline.push((queue.to_owned(), messages.checked_ilog2()));
@@ -196,7 +223,9 @@ impl QueueChange<'_> {
     }
 
     fn is_tightened(&self) -> bool {
+        let has_pending = self.queue.activity.is_some_and(|it| it.dead_letters_waiting > 0);
         self.after.is_tighter_than(&self.before)
+            || (has_pending && self.after.releases_pending(&self.before))
     }
 }
 
