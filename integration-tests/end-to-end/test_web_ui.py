@@ -270,6 +270,7 @@ class WebUi(BrowserTest, QueueTest):
         eventually("it is closed", lambda: self.http.get(path).status == 404)
 
     def test_an_edited_policy_keeps_its_other_keys(self):
+        self.declare("x")
         definition = {"max-length": 5, "dead-letter-exchange": "", "dead-letter-routing-key": "x"}
         policy = {"pattern": "^limited", "apply-to": "queues", "definition": definition}
         self.expect(201, self.http.put("/api/policies/%2F/limits", policy))

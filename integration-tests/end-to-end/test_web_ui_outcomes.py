@@ -175,6 +175,48 @@ class Outcomes(BrowserTest, QueueTest):
         self.browser.see("#toasts", "Published 1,199 messages.")
         self.expect(204, self.http.delete("/api/queues/%2F/restored"))
 
+    def test_a_file_that_overfills_its_queue_asks_first(self):
+        self.declare("small", max_length=3)
+        self.publish("small", "a", "b")
+        self.log_in()
+        self.open_messages("small")
+        self.choose_file([line("c"), line("d")])
+        self.browser.click("Publish messages")
+        self.browser.see(".notice", "drop up to 1 message")
+        self.assertEqual(self.bodies("small"), ["a", "b"])
+        self.browser.click("Publish anyway")
+        self.wait_for("small", ["b", "c", "d"])
+        self.expect(204, self.http.delete("/api/queues/%2F/small"))
+
+    def test_a_missing_dead_letter_queue_and_the_sources_of_an_exchange_are_named(self):
+        self.expect(201, self.http.put("/api/exchanges/%2F/graveyard", {"type": "fanout"}))
+        self.declare("mortal", dead_letter_exchange="graveyard")
+        self.log_in()
+        self.visit("queues")
+        self.browser.click("New queue")
+        self.browser.click("Limits, dead letters")
+        self.browser.fill(name="misspelt", dead__letter__routing__key="fialed" + ENTER)
+        self.browser.see(".notice", 'queue "fialed" does not exist')
+        self.browser.click("Use it anyway")
+        self.browser.see("h1", "misspelt")
+        self.browser.see(".notice", 'queue "fialed" does not exist')
+        self.visit("exchanges", "/", "graveyard")
+        self.browser.see("h1", "graveyard")
+        self.browser.click("Delete")
+        self.browser.see(".notice", "dead-letter exchange of mortal.")
+
+    def test_an_open_dialog_does_not_give_back_revoked_rights(self):
+        self.cluster.add_user("demoted", PASSWORD, "administrator")
+        self.log_in()
+        self.visit("users", query="?q=demoted")
+        self.browser.click("Edit")
+        self.expect(204, self.http.put("/api/users/demoted", {"tags": []}))
+        self.is_refused("tags have changed")
+        self.browser.click("Edit", "tr:has(code) button")
+        self.expect(204, self.http.delete("/api/permissions/%2F/demoted"))
+        self.is_refused("were revoked")
+        self.expect(404, self.http.get("/api/permissions/%2F/demoted"))
+
     def test_the_routing_test_follows_the_bindings_of_other_exchanges(self):
         self.declare("audit")
         for name in ("front", "back"):

@@ -99,6 +99,7 @@ class Production(unittest.TestCase):
 
         (note,) = json.loads(self.server.cli("cluster", "status", "--json"))["notes"]
         self.assertIn(f"127.0.0.1:{self.members[2]}", note)
+        self.assertNotIn("The cluster is healthy.", self.server.cli("cluster", "status"))
         self.browser.see(".issue", note)
         self.browser.click("Cluster")
         self.browser.see(".badge", "Degraded")

@@ -176,6 +176,9 @@ fn print(
 ) -> Result<(), Failure> {
     let troubles = health::lines(view);
     match troubles[..] {
+        [] if view.conditions.zookeeper_warning().is_some() => {
+            print_line("The cluster is healthy, but its ZooKeeper ensemble is degraded.\n")?;
+        }
         [] => print_line("The cluster is healthy.\n")?,
         _ => print_line("Issues, most severe first:")?,
     }

@@ -8,32 +8,37 @@ import { notice } from "./blocks.js";
 import { confirmWarnings } from "./dialog.js";
 import { withOuterSpaces } from "./text.js";
 
-/** @import { Queue } from "../types.js" */
+/** @import { Arguments, Queue } from "../types.js" */
 
 /**
- * The warning for a dead-letter exchange that does not exist, or else `null`.
+ * The warning for a dead-letter exchange that does not exist, or else `null`. With the default
+ * exchange, the routing key names a queue, which must exist.
  * @param {string} vhost
- * @param {unknown} exchange
+ * @param {Arguments} options Under their policy keys.
  * @param {AbortSignal | null} [signal]
  */
-export async function missingExchangeWarning(vhost, exchange, signal = null) {
-  if (typeof exchange !== "string" || exchange === "") return null;
-  const found = await attempt(get(api("exchanges", vhost, exchange), signal, { columns: "name" }));
+export async function missingTargetWarning(vhost, options, signal = null) {
+  const { "dead-letter-exchange": exchange, "dead-letter-routing-key": key } = options;
+  const [kind, target] = exchange === "" ? ["queue", key] : ["exchange", exchange];
+  if (typeof target !== "string" || target === "") return null;
+  const found = await attempt(get(api(`${kind}s`, vhost, target), signal, { columns: "name" }));
   if (!(found instanceof ApiError) || found.status !== 404) return null;
-  // An exchange on which the user has no permission may only be hidden.
-  const may = await attempt(loadAccess(vhost, exchange, signal));
+  // An object on which the user has no permission may only be hidden.
+  const may = await attempt(loadAccess(vhost, target, signal));
   if (may instanceof ApiError || !(may.configure || may.write || may.read)) return null;
-  return `The dead-letter exchange "${withOuterSpaces(exchange)}" does not exist. By default, expired and displaced messages are then dropped, and rejected ones are kept for at most seven days.`;
+  return `The dead-letter ${kind} "${withOuterSpaces(target)}" does not exist. By default, expired and displaced messages are then dropped, and rejected ones are kept for at most seven days.`;
 }
 
 /**
- * Whether a form may save this dead-letter exchange. It asks the user if there is no such exchange.
+ * Whether a form may save these options. It asks the user if their dead-letter target is missing.
  * @param {string} vhost
- * @param {unknown} exchange
+ * @param {Arguments} options Under their policy keys.
  */
-export async function acceptsDeadLetterExchange(vhost, exchange) {
-  const warning = await missingExchangeWarning(vhost, exchange);
+export async function acceptsDeadLetterTarget(vhost, options) {
+  const warning = await missingTargetWarning(vhost, options);
   if (warning === null) return true;
+  if (options["dead-letter-exchange"] === "")
+    return confirmWarnings("Use a missing queue?", [warning], "Use it anyway");
   const advice =
     "To send dead letters straight to a queue, leave the exchange empty, and enter the queue's name as the dead-letter routing key.";
   return confirmWarnings("Use a missing exchange?", [`${warning} ${advice}`], "Use it anyway");
@@ -41,14 +46,14 @@ export async function acceptsDeadLetterExchange(vhost, exchange) {
 
 /**
  * @param {Queue} queue
- * @param {string | null} missingExchange
+ * @param {string | null} missingTarget
  */
-export function deadLetterNotice({ dead_letters_dropped: dropped }, missingExchange) {
-  if (!missingExchange && !dropped) return null;
+export function deadLetterNotice({ dead_letters_dropped: dropped }, missingTarget) {
+  if (!missingTarget && !dropped) return null;
   const cause = "for lack of a route, in a cycle, or beyond the limits of kept messages";
   return notice(
     "warning",
-    missingExchange && h("p", null, missingExchange),
+    missingTarget && h("p", null, missingTarget),
     dropped
       ? h("p", null, `The current leader has dropped ${counted(dropped, "dead letter")}, ${cause}.`)
       : null,

@@ -10,6 +10,10 @@ import { count } from "../core/format.js";
  */
 
 const NAMED_MAX = 20;
+/** A delayed or deduplicating exchange has a queue of its own, which dead-letters to it. */
+const INTERNAL_PREFIX = "amq.bellwether.";
+const WITHOUT_ROUTE =
+  ". By default, a queue whose dead letters have no route drops its expired messages, and keeps its rejected ones for at most seven days.";
 
 /**
  * @param {Queue[]} queues
@@ -29,6 +33,30 @@ export async function queueWarnings(queues) {
  * @returns {Promise<Child[]>}
  */
 export async function exchangeWarnings(exchange) {
+  return (await Promise.all([sourceWarnings(exchange), streamWarnings(exchange)])).flat();
+}
+
+/**
+ * @param {Exchange} exchange
+ * @returns {Promise<Child[]>}
+ */
+async function sourceWarnings(exchange) {
+  const query = { columns: "name,effective_options", allow_unknown: "true" };
+  /** @type {Queue[]} */
+  const queues = await get(api("queues", exchange.vhost), null, query);
+  const sources = queues
+    .filter((queue) => queue.effective_options?.["dead-letter-exchange"] === exchange.name)
+    .filter((queue) => !queue.name.startsWith(INTERNAL_PREFIX))
+    .map((queue) => name(queue.name));
+  if (sources.length === 0) return [];
+  return [["This is the dead-letter exchange of ", listed(sources), WITHOUT_ROUTE]];
+}
+
+/**
+ * @param {Exchange} exchange
+ * @returns {Promise<Child[]>}
+ */
+async function streamWarnings(exchange) {
   const streams = await partitionedStreams(exchange.vhost);
   if (!streams.some((stream) => stream.name === exchange.name)) return [];
   const effect =
@@ -67,7 +95,7 @@ async function deadLetterWarnings(vhost, queues) {
       name(target.name),
       " is a dead-letter queue of ",
       listed(target.sources.map(name), target.count),
-      ". By default, a queue whose dead letters have no route drops its expired messages, and keeps its rejected ones for at most seven days.",
+      WITHOUT_ROUTE,
     ]);
 }
 

@@ -35,7 +35,7 @@ export function openMove(queue, chosen) {
   const what = chosen ? counted(chosen.messages.length, "message") : "messages";
   openDialog({
     title: [`Move ${what} from `, name(queue.name)],
-    body: () => [
+    body: (form) => [
       chosen
         ? previewList(chosen.messages)
         : h(
@@ -43,7 +43,10 @@ export function openMove(queue, chosen) {
             null,
             "This takes up to ",
             amount(queue.messages_ready, "ready message"),
-            " out of this queue, oldest first. Each arrives exactly once.",
+            " out of this queue, oldest first. ",
+            form.has("displace")
+              ? "A full queue drops its oldest messages, which may be moved ones."
+              : "Each arrives exactly once.",
           ),
       fields(nameField("To queue", "destination", "queues", queue.vhost), !chosen && maxField()),
       displaceField(),

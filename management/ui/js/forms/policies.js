@@ -1,6 +1,6 @@
 // Dialogs that create, change and delete a policy or an operator policy.
 
-import { acceptsDeadLetterExchange } from "../components/dead-letters.js";
+import { acceptsDeadLetterTarget } from "../components/dead-letters.js";
 import { confirmWarnings, openDialog } from "../components/dialog.js";
 import {
   fields,
@@ -74,8 +74,8 @@ export function openPolicy(kind, policy) {
         },
         bellwether_native: policy?.bellwether_native,
       };
-      const { "dead-letter-exchange": exchange } = /** @type {Arguments} */ (body.definition);
-      if (!(await acceptsDeadLetterExchange(vhost, exchange))) return false;
+      const definition = /** @type {Arguments} */ (body.definition);
+      if (!(await acceptsDeadLetterTarget(vhost, definition))) return false;
       const warnings = await previewWarnings(kind, [vhost, title], body);
       const question = [`Save ${kind.noun} `, name(title), "?"];
       if (warnings.length > 0 && !(await confirmWarnings(question, warnings, "Save anyway")))

@@ -2,17 +2,18 @@
 // so that a corrected file can be published without duplicates.
 
 import { notice } from "../components/blocks.js";
-import { openDialog, showFailure } from "../components/dialog.js";
+import { confirmWarnings, openDialog, showFailure } from "../components/dialog.js";
 import { field } from "../components/fields.js";
 import { name } from "../components/text.js";
-import { send } from "../core/api.js";
+import { ApiError, api, attempt, get, send } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { count, counted } from "../core/format.js";
+import { bytes, count, counted } from "../core/format.js";
 import { pathOf } from "./messages.js";
+import { storedMessages } from "./queues.js";
 
 /**
  * @import { Submission } from "../components/dialog.js"
- * @import { ImportReport, Named } from "../types.js"
+ * @import { ImportReport, Named, Queue } from "../types.js"
  * @typedef {{ lines: string, first_line: number }} Batch
  * @typedef {{ published: number, duplicates: number }} Progress
  */
@@ -42,8 +43,10 @@ export function openPublishFile(queue) {
     ],
     action: "Publish messages",
     submit: async (submission) => {
+      const all = await checkFile(queue, submission);
+      if (submission.closed.aborted || !(await acceptsOverflow(queue, all))) return false;
       try {
-        const warning = await publishFile(queue, submission, progress).catch((error) => {
+        const warning = await publishFile(queue, all, submission, progress).catch((error) => {
           if (progress.published + progress.duplicates === 0) throw error;
           const advice = "Publishing the whole file again would repeat the published messages.";
           throw new Error(`${summary(progress)} Then it stopped: ${error.message}\n${advice}`);
@@ -66,12 +69,11 @@ function summary({ published, duplicates }) {
 }
 
 /**
- * Returns the broker's warning, if it has one.
+ * Returns the file's batches, once the broker has checked them.
  * @param {Named} queue
  * @param {Submission} submission
- * @param {Progress} progress
  */
-async function publishFile(queue, { form, redraw, closed }, progress) {
+async function checkFile(queue, { form, closed }) {
   const path = pathOf(queue, "import");
   const all = batches(await readText(/** @type {File} */ (form.get("file"))));
   if (all.length === 0) throw new Error("The file holds no messages.");
@@ -81,6 +83,54 @@ async function publishFile(queue, { form, redraw, closed }, progress) {
       throw new Error(`Nothing was published: ${error.message}`);
     });
   }
+  return all;
+}
+
+/**
+ * Asks first if the queue's length limit would drop messages to make room for the file.
+ * @param {Named} queue
+ * @param {Batch[]} all
+ */
+async function acceptsOverflow(queue, all) {
+  /** @type {Queue | ApiError} */
+  const current = await attempt(get(api("queues", queue.vhost, queue.name)));
+  const warning =
+    current instanceof ApiError
+      ? `It is unknown whether the queue has room for this file: ${current.message}`
+      : overflowWarning(current, all);
+  if (warning === null) return true;
+  return confirmWarnings(["Overfill ", name(queue.name), "?"], [warning], "Publish anyway");
+}
+
+/**
+ * @param {Queue} queue
+ * @param {Batch[]} all
+ */
+function overflowWarning(queue, all) {
+  const options = queue.effective_options ?? {};
+  if (queue.type === "stream" || (options.overflow ?? "drop-head") !== "drop-head") return null;
+  const lines = all.flatMap((batch) => batch.lines.split("\n")).filter((line) => line.trim());
+  const { "max-length": maxLength, "max-length-bytes": maxBytes } = options;
+  const excess = (storedMessages(queue) ?? 0) + lines.length - Number(maxLength ?? Infinity);
+  if (excess > 0) {
+    return `The queue holds at most ${counted(Number(maxLength), "message")}, so this file makes it drop up to ${counted(excess, "message")}, oldest first.`;
+  }
+  if (maxBytes === undefined) return null;
+  // A line is longer than its message's body.
+  const fileBytes = new Blob(all.map((batch) => batch.lines)).size;
+  if ((queue.message_bytes ?? 0) + fileBytes <= Number(maxBytes)) return null;
+  return `The queue holds at most ${bytes(Number(maxBytes))}, so this file may make it drop its oldest messages.`;
+}
+
+/**
+ * Returns the broker's warning, if it has one.
+ * @param {Named} queue
+ * @param {Batch[]} all
+ * @param {Submission} submission
+ * @param {Progress} progress
+ */
+async function publishFile(queue, all, { redraw, closed }, progress) {
+  const path = pathOf(queue, "import");
   /** @type {string | null} */
   let warning = null;
   for (const batch of all) {

@@ -80,8 +80,9 @@ export function openPublish(vhost, exchange, { queue, isDelayed } = {}) {
       });
       if (!routed) throw new Error("The message reached no queue, so it was not stored.");
       if (duplicate) {
+        const others = exchange === "" ? "" : " Other queues that it reached may have stored it.";
         throw new Error(
-          "The message was dropped as a duplicate, because an earlier one had the same deduplication key.",
+          `The message was dropped as a duplicate, because an earlier one had the same deduplication key.${others}`,
         );
       }
       return `${schedule ? "Scheduled" : "Published"}. The broker has confirmed the message.`;

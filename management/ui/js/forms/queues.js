@@ -1,6 +1,6 @@
 // Dialogs that declare, purge and delete a queue.
 
-import { acceptsDeadLetterExchange } from "../components/dead-letters.js";
+import { acceptsDeadLetterTarget } from "../components/dead-letters.js";
 import { openDialog } from "../components/dialog.js";
 import {
   checkbox,
@@ -130,7 +130,8 @@ export function openNewQueue() {
       const path = api("queues", vhost, queue);
       // A second declaration succeeds without applying the options that it does not compare.
       await refuseExisting(`${path}?allow_unknown=true`, "A queue with this name already exists.");
-      if (!(await acceptsDeadLetterExchange(vhost, all["x-dead-letter-exchange"]))) return false;
+      const options = Object.entries(all).map(([key, value]) => [key.replace(/^x-/, ""), value]);
+      if (!(await acceptsDeadLetterTarget(vhost, Object.fromEntries(options)))) return false;
       await send("PUT", path, { durable: true, arguments: all });
       navigate(["queues", vhost, queue]);
       return ["Queue ", name(queue), " is ready."];

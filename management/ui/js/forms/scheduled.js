@@ -43,7 +43,10 @@ export function confirmOne(holder, change, { offset, message_id, due_ms }, queue
  */
 export function confirmAll(holder, change, total) {
   const what = [amount(total, "scheduled message"), ", and any that arrive before you confirm"];
-  confirm(holder, change, "all scheduled messages", what, { all: true });
+  const endsRetries = change === "release" && holder.kind === "queues";
+  if (endsRetries) what.push(". Every message that waits for a retry becomes ready too");
+  const subject = endsRetries ? "all delayed messages" : "all scheduled messages";
+  confirm(holder, change, subject, what, { all: true });
 }
 
 /** @param {Holder} holder */

@@ -12,7 +12,7 @@ import {
   vhostField,
 } from "../components/fields.js";
 import { name } from "../components/text.js";
-import { api, refuseExisting, send } from "../core/api.js";
+import { ApiError, api, attempt, get, refuseExisting, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { userName, visibleVhosts } from "../core/session.js";
 import { ownerWarnings } from "./dependents.js";
@@ -56,6 +56,7 @@ export function openUser(user) {
       const kept = user?.tags.filter((tag) => !Object.hasOwn(TAGS, tag)) ?? [];
       const tags = [...Object.keys(TAGS).filter((tag) => form.has(tag)), ...kept];
       if (!user) await refuseExisting(api("users", title), "A user with this name already exists.");
+      if (user) await refuseChangedTags(user);
       // The user may have been deleted since this dialog was opened.
       await send("PUT", api("users", title) + (user ? "?must_exist=true" : ""), {
         tags,
@@ -64,6 +65,34 @@ export function openUser(user) {
       return ["Saved user ", name(title), "."];
     },
   });
+}
+
+/**
+ * A dialog that was left open must not give back a tag that somebody has taken away meanwhile.
+ * @param {User} user
+ */
+async function refuseChangedTags(user) {
+  /** @type {User | ApiError} */
+  const current = await attempt(get(api("users", user.name)));
+  // Saving reports that the user is gone.
+  if (current instanceof ApiError) return;
+  if (String(current.tags.toSorted()) !== String(user.tags.toSorted()))
+    throw new Error("This user's tags have changed since you opened the dialog. Open it again.");
+}
+
+/**
+ * A dialog that was left open must not give back what somebody has revoked meanwhile.
+ * @param {Permission} permission
+ */
+async function refuseChangedPermission({ vhost, user, configure, write, read: readable }) {
+  /** @type {Permission | ApiError} */
+  const current = await attempt(get(api("permissions", vhost, user)));
+  if (current instanceof ApiError) {
+    if (current.status !== 404) throw current;
+    throw new Error("These permissions were revoked since you opened the dialog.");
+  }
+  if (current.configure !== configure || current.write !== write || current.read !== readable)
+    throw new Error("These permissions have changed since you opened the dialog. Open it again.");
 }
 
 /**
@@ -134,6 +163,7 @@ export function openPermission(users, permission) {
       const path = api("permissions", permission?.vhost ?? read(form, "vhost"), user);
       if (!permission)
         await refuseExisting(path, "This user already has permissions there. Edit them instead.");
+      if (permission) await refuseChangedPermission(permission);
       await send("PUT", path, {
         configure: read(form, "configure"),
         write: read(form, "write"),

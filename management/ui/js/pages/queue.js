@@ -12,7 +12,7 @@ import {
   tabs,
   tiles,
 } from "../components/blocks.js";
-import { deadLetterNotice, missingExchangeWarning } from "../components/dead-letters.js";
+import { deadLetterNotice, missingTargetWarning } from "../components/dead-letters.js";
 import { deduplicationCard } from "../components/deduplication.js";
 import { historyCharts, historyQuery, rangeSelector } from "../components/history.js";
 import { keptNotice } from "../components/kept.js";
@@ -89,13 +89,12 @@ async function load(vhost, name, signal) {
     tab === "scheduled" && (await loadScheduled({ kind: "queues", vhost, name }, signal));
   const groups = tab === "groups" && (await loadGroups(vhost, name, signal));
   const cursors = tab === "cursors" && (await loadCursors(vhost, name, signal));
-  const deadLetterExchange = queue.effective_options?.["dead-letter-exchange"];
-  const [[whole], missingExchange] = await Promise.all([
+  const [[whole], missingTarget] = await Promise.all([
     loadPartitionedOf([queue], signal),
-    missingExchangeWarning(vhost, deadLetterExchange, signal),
+    missingTargetWarning(vhost, queue.effective_options ?? {}, signal),
   ]);
   return {
-    missingExchange,
+    missingTarget,
     whole,
     tab,
     queue,
@@ -136,7 +135,7 @@ function view(data, browser) {
           `In transit to other queues: ${counted(queue.messages_dlx, "dead letter")}. If this lasts, check that a queue is bound to the dead-letter exchange and accepts messages.`,
         )
       : null,
-    deadLetterNotice(queue, data.missingExchange),
+    deadLetterNotice(queue, data.missingTarget),
     !explanation && keptNotice(queue.kept),
     figures(queue),
     tabs(offeredTabs(queue, access), tab),
