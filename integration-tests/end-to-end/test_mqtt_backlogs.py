@@ -33,6 +33,15 @@ class LaggingSubscribers(unittest.TestCase):
             self.burst(numbers)
             self.assertEqual([backend.receive().payload[0] for _ in numbers], list(numbers))
 
+    def test_a_slow_qos_0_subscriber_costs_no_other_its_backlog(self):
+        backend = self.client("backend", receive_maximum=2)
+        backend.subscribe("pictures")
+        self.client("dashboard").subscribe("video", qos=0)
+        self.burst(range(60))
+        for _ in range(120):
+            self.assertTrue(self.sender.publish("video", bytes(MIB // 4)))
+        self.assertEqual([backend.receive().payload[0] for _ in range(60)], list(range(60)))
+
     def test_the_backlog_gives_way_at_max_bytes_and_no_publish_fails(self):
         self.server.cli("limit", "set", "max-bytes", "16MiB", "--vhost=/")
         backend = self.client("backend", receive_maximum=2)

@@ -101,6 +101,13 @@ impl Feeds {
         true
     }
 
+    /// Tells the log that the client still acks its topic messages.
+    pub fn note_progress(&self) {
+        if let Some(session) = &self.session {
+            session.note_progress();
+        }
+    }
+
     /// Fails if the log has ended the session, so that no message is skipped silently.
     pub fn check(&self) -> Result<(), Exception> {
         let text = match self.session.as_deref().and_then(Session::ended) {

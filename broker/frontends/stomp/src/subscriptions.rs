@@ -182,11 +182,16 @@ impl Subscriptions {
         if id.session != self.style.session {
             return Ok(None);
         }
+        let buffered_before = self.buffered.bytes();
         let commit = self.update(id.subscription, |one| {
             let commit = one.consumer().filter(|_| needs_commit).map(|of| of.next_commit());
             one.settle(id.delivery, settlement);
             commit
         });
+        // A large message in a buffer can keep many acks from making space for the next one.
+        if self.buffered.bytes() < buffered_before {
+            self.feeds.note_progress();
+        }
         self.ready.extend(commit.is_some().then_some(id.subscription));
         Ok(commit.flatten())
     }
@@ -265,12 +270,8 @@ impl Subscriptions {
 
     fn take_from_feeds(&mut self, client: &Client) -> bool {
         let Subscriptions { feeds, by_slot, ready, buffered, .. } = self;
-        let has_space = buffered.bytes() <= READ_AHEAD_BYTES || {
-            let mut buffers = by_slot.values_mut().filter_map(|one| one.buffer());
-            buffered.bytes() <= BUFFERED_BYTES_MAX
-                && !client.service.metrics.memory.is_full(Pool::Outboxes)
-                && buffers.any(|buffer| buffer.is_waiting())
-        };
+        let has_space = buffered.bytes() <= READ_AHEAD_BYTES
+            || (buffered.bytes() <= BUFFERED_BYTES_MAX && may_read_further(by_slot, client));
         has_space
             && feeds.take(|slot, message| {
                 let Some(buffer) = by_slot.get_mut(&slot).and_then(|one| one.buffer()) else {
@@ -317,6 +318,21 @@ impl Subscriptions {
         let queues = self.by_slot.values().filter_map(|one| Some(one.consumer()?.queue));
         client.service.check_leaders_reachable(queues)
     }
+}
+
+/// Whether to read on for a subscription that could send a message at once. The messages of a
+/// lagging one pile up meanwhile. They stop at half of the pool, as a full pool closes the connection.
+fn may_read_further(by_slot: &mut BTreeMap<Slot, Box<Subscription>>, client: &Client) -> bool {
+    let mut is_one_waiting = false;
+    let mut is_one_lagging = false;
+    for buffer in by_slot.values_mut().filter_map(|one| one.buffer()) {
+        is_one_waiting |= buffer.is_waiting();
+        is_one_lagging |= buffer.ready() > 0;
+    }
+    let memory = &client.service.metrics.memory;
+    let limit = memory.limit_of(Pool::Outboxes).unwrap_or(u64::MAX);
+    let held_max = if is_one_lagging { limit / 2 } else { limit };
+    is_one_waiting && memory.held(Pool::Outboxes).get() < held_max
 }
 
 fn parse_settle(frame: &Frame) -> Result<(MessageId, Settlement), Exception> {

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bellwether_protocol::error::ErrorBody;
+use bellwether_shard::telemetry::memory::Pool;
 use bellwether_topics::{Command, ConnectionId, End, Event, Limits, Machine, Step};
 
 use super::hub::Hub;
@@ -22,7 +23,14 @@ const SHARE_SIXTEENTHS: u64 = 3;
 
 /// The memory above which an inbox keeps places although it is not full.
 pub(super) fn copies_max(hub: &Hub, used: u64, connections: usize, is_capped: bool) -> u64 {
-    let budget = hub.default_memory_limit();
+    // All virtual hosts share the pool. Once it is full, the inboxes with copies have to end.
+    let is_pool_half_full =
+        hub.service.metrics.memory.held(Pool::Topics).get() > hub.default_memory_limit();
+    let budget = if is_pool_half_full {
+        hub.account.ledger.inbox_limit()
+    } else {
+        hub.default_memory_limit()
+    };
     // An operator's cap or a full virtual host could end a session whose copies still fit.
     let is_restricted = || is_capped || hub.service.metrics.limits.full_host(&hub.host).is_some();
     if used <= budget / 2 || is_restricted() {

@@ -13,6 +13,12 @@ use tokio::sync::Notify;
 /// Shedding stops at this many quarters of the budget, so that it is not needed again at once.
 const SHED_TO_QUARTERS: u64 = 3;
 
+/// An inbox with less memory is only shed together with those that may have to end.
+const LIGHTENED_BYTES_MIN: u64 = 256 * 1024;
+
+/// Before any inbox ends, those with more than one part in this many of their share are lightened.
+const LIGHTENED_SHARE_DIVISOR: u64 = 4;
+
 pub(super) type Table = FxHashMap<ConnectionId, Arc<Mailbox>>;
 
 pub(super) struct Mailboxes {
@@ -64,24 +70,39 @@ impl Mailboxes {
         result
     }
 
-    /// Empties the fullest inboxes until `used` is well below `budget`. It spares those within
-    /// their share, and those that have not yet had the chance to take their only message.
+    /// Empties the fullest inboxes until `used` is well below `budget`. QoS 0 messages go first,
+    /// so that a slow QoS 0 subscriber costs no other subscriber its connection.
     pub fn shed(&self, table: &Table, budget: u64, used: impl Fn() -> u64) {
         let target = budget / 4 * SHED_TO_QUARTERS;
         let share = target / table.len().max(1) as u64;
+        let is_enough = || used() <= target;
+        let lightened_above = (share / LIGHTENED_SHARE_DIVISOR).max(LIGHTENED_BYTES_MIN);
+        self.free_fullest(table, lightened_above, Inbox::lighten, &is_enough);
+        self.free_fullest(table, share, Inbox::shed, &is_enough);
+    }
+
+    /// Spares the inboxes with at most `spared_bytes`, and those that have not yet had the chance
+    /// to take their only message.
+    fn free_fullest(
+        &self,
+        table: &Table,
+        spared_bytes: u64,
+        free: fn(&mut Inbox),
+        is_enough: &dyn Fn() -> bool,
+    ) {
         let mut full = Vec::new();
         for mailbox in table.values() {
             let inbox = mailbox.inbox.lock();
-            if inbox.waiting() > 1 && inbox.memory() > share {
+            if inbox.waiting() > 1 && inbox.memory() > spared_bytes {
                 full.push((inbox.memory(), mailbox));
             }
         }
         full.sort_unstable_by_key(|(memory, _)| Reverse(*memory));
         for (_, mailbox) in full {
-            if used() <= target {
+            if is_enough() {
                 break;
             }
-            self.update(mailbox, Inbox::shed);
+            self.update(mailbox, free);
             mailbox.wake.notify_one();
         }
     }

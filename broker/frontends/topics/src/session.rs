@@ -156,6 +156,11 @@ impl Session {
         self.update(|inbox| inbox.acknowledge(packet_id))
     }
 
+    /// Notes a STOMP client's acknowledgement, which shows that it has not stalled.
+    pub fn note_progress(&self) {
+        self.mailbox.inbox.lock().note_progress();
+    }
+
     /// Handles PUBREC. [`Session::next`] returns the PUBREL once that is safe to send.
     pub fn received(&self, packet_id: u16) -> bool {
         self.update(|inbox| inbox.received(packet_id))

@@ -91,7 +91,10 @@ pub async fn run(args: SessionArgs) -> Result<(), Failure> {
 }
 
 fn row(session: &SessionSummary) -> [String; 7] {
-    let known = |figure| if session.is_persistent { grouped(figure) } else { "-".to_owned() };
+    // Of a clean session's messages, the brokers count only those that wait on disk.
+    let known = |figure: u64| {
+        if session.is_persistent || figure > 0 { grouped(figure) } else { "-".to_owned() }
+    };
     let ends = match (session.is_persistent, session.expires_ms, session.broker) {
         (false, ..) => "on disconnect".to_owned(),
         (true, Some(at), _) => time(at),

@@ -140,14 +140,21 @@ impl Inbox {
         }
     }
 
+    /// Postpones [`Inbox::end_if_stalled`] for an acknowledgement that no packet id belongs to.
+    pub fn note_progress(&mut self) {
+        self.places.note_progress();
+    }
+
+    /// Frees what it can without ending: the messages that can be read again or may be dropped.
+    pub fn lighten(&mut self) {
+        self.unload_and_drop_above(self.memory() / 2);
+    }
+
     /// Frees at least half of its memory. It unloads what can be read again, then drops what may be
     /// dropped, and ends if that is not enough.
     pub fn shed(&mut self) {
         let kept_max = self.memory() / 2;
-        self.waiting.unload();
-        if self.is_lossy && self.waiting.unstored_bytes() > kept_max {
-            self.overflowed += self.waiting.drop_qos_0();
-        }
+        self.unload_and_drop_above(kept_max);
         if self.waiting.unstored_bytes() > kept_max {
             self.end(End::Overflow);
         }
@@ -179,6 +186,13 @@ impl Inbox {
     #[must_use]
     pub fn memory(&self) -> u64 {
         self.waiting.memory()
+    }
+
+    fn unload_and_drop_above(&mut self, kept_max: u64) {
+        self.waiting.unload();
+        if self.is_lossy && self.waiting.unstored_bytes() > kept_max {
+            self.overflowed += self.waiting.drop_qos_0();
+        }
     }
 
     fn is_full(&self, limits: &Limits) -> bool {

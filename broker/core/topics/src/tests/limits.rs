@@ -63,6 +63,17 @@ fn packet_id_is_reused_only_when_its_acknowledgement_is_committed() {
 }
 
 #[test]
+fn lightening_drops_only_qos_0_and_disconnects_nobody() {
+    for (qos, waiting) in [(QOS_0, 0), (QOS_1, 1)] {
+        let mut node = Node::new();
+        let id = node.subscriber(clean("slow"), mqtt("#"));
+        node.append(sized(message("a", qos), MIB / 16));
+        node.inbox(id).lighten();
+        assert_eq!((node.inbox(id).ended(), node.inbox(id).waiting()), (None, waiting));
+    }
+}
+
+#[test]
 fn shedding_frees_the_messages_and_disconnects_only_for_qos_1() {
     for (qos, ended) in [(QOS_0, None), (QOS_1, Some(End::Overflow))] {
         let mut node = Node::new();
