@@ -108,7 +108,7 @@
 //! | `machine/deliveries.rs` | A message from its publish to its acknowledgement |
 //! | `message.rs`, `store/`, `retained.rs` | Messages, their holders, and retained topics |
 //! | `entries.rs`, `store/summaries.rs`, `table/` | Waiting messages in a few bytes each |
-//! | `inbox/kept.rs`, `machine/eviction/expendable.rs` | Lagging clean sessions; what gives way first |
+//! | `inbox/kept.rs`, `machine/eviction/expendable.rs` | Lagging clean sessions; what is evicted first |
 //! | `address.rs` | Long topics, the keys of `CC` and `BCC`, and the mark of an admitted message |
 //! | `machine/room.rs` | What the leader asks about full sessions |
 //! | `machine/will_progress.rs`, `machine/offline.rs` | The queues that have a will; removal by age |

@@ -68,7 +68,7 @@ pub(crate) struct Backlog {
     /// The size of the messages.
     #[serde(skip)]
     pub bytes: u64,
-    /// The entries that give way to other messages.
+    /// The entries that are evicted before other messages.
     #[serde(skip)]
     pub expendable: Tally,
     /// [`Entries::extra_bytes`] as the index has counted it.
@@ -222,7 +222,7 @@ impl Backlog {
         Tally { messages, bytes: self.bytes - self.expendable.bytes }
     }
 
-    /// Whether it takes no further message, even if its expendable entries give way.
+    /// Whether it takes no further message, even if its expendable entries are evicted.
     pub fn is_full(&self, limits: &Limits) -> bool {
         let Tally { messages, bytes } = self.firm();
         limits.is_session_full(messages as usize, bytes)

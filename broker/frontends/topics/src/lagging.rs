@@ -1,4 +1,4 @@
-//! The upkeep for lagging clean sessions, and for the other backlog entries that give way first.
+//! The upkeep for lagging clean sessions, and for the other backlog entries that are evicted first.
 
 use std::convert::Infallible;
 use std::time::Duration;

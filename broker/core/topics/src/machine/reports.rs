@@ -58,7 +58,7 @@ pub struct Totals {
     pub disk_bytes: u64,
     /// Its limit, which is 0 unless [`Machine::uses_disk`].
     pub disk_bytes_max: u64,
-    /// The memory of the entries that give way to other messages. `messages`, `bytes` and
+    /// The memory of the entries that are evicted before others. `messages`, `bytes` and
     /// `disk_bytes` leave out what only they need.
     pub expendable_bytes: u64,
     /// The messages that the state has ever had no space for.

@@ -58,7 +58,7 @@ impl Machine {
     /// The matching targets that keep this message until it is acknowledged.
     fn backlog_targets(&self, content: &Content) -> Vec<Target> {
         let message = Message::new(content.clone(), 0);
-        // That includes a transient message, which gives way and never makes its publisher fail.
+        // That includes a transient message, which is evicted and never makes its publisher fail.
         if message.qos == 0 {
             return Vec::new();
         }

@@ -57,7 +57,7 @@ pub struct Published {
     pub(crate) summary: Summary,
     /// `None` unless it is in this node's memory.
     pub message: Option<Arc<Message>>,
-    /// Whether a backlog's entry for it gives way to other messages.
+    /// Whether a backlog's entry for it is evicted before other messages.
     pub(crate) is_expendable: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Lagging clean sessions, what gives way first, and the memory of waiting messages.
+//! Lagging clean sessions, what is evicted first, and the memory of waiting messages.
 
 use super::*;
 

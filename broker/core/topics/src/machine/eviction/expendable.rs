@@ -2,7 +2,7 @@
 //! They only get the room that everything else leaves. No other rule sees their size, so they never
 //! cause a refusal or the loss of another message.
 //!
-//! When they exceed that room, the session with the most gives way. It loses its oldest transient
+//! When they exceed that room, the session with the most is cut. It loses its oldest transient
 //! messages. If it keeps places, it is disconnected instead, so that it misses nothing silently
 //! (guarantee G12).
 

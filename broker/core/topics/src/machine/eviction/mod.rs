@@ -1,6 +1,6 @@
 //! Eviction: who loses what as a virtual host nears its limit on memory or on disk space.
 //!
-//! Expendable entries give way first (`expendable.rs`). Then three independent rules apply:
+//! Expendable entries are evicted first (`expendable.rs`). Then three independent rules apply:
 //!
 //! - When the state is nearly full, the user with the most offline backlog loses the oldest
 //!   messages of its largest backlogs (`backlogs.rs`).
