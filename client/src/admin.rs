@@ -11,6 +11,7 @@ pub use crate::error::{
     RecoverError, SettingError, UpgradeError, UserError,
 };
 pub use crate::groups::{Group, Groups};
+pub use crate::message_state::{Hold, MessageState};
 pub use crate::scheduled::Selection;
 pub use crate::search::{MessageFilter, Search, SearchPage};
 pub use crate::upgrade::FinalizedUpgrade;

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use bellwether_protocol::client::stats::ClientQuery;
 use bellwether_protocol::client::{
-    BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Basis, Browse, Browsed, DeliveredRun, Request, Response,
+    BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Basis, Browse, Browsed, DeliveredRun, FAILURE_HEADER,
+    Request, Response,
 };
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
-use bellwether_protocol::headers::{Headers, InvalidHeaders};
+use bellwether_protocol::headers::{HeaderValue, Headers, InvalidHeaders};
 use bellwether_protocol::ids::{Epoch, Offset, QueueId};
 use bellwether_protocol::message::{Message, Properties, Schedule};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
@@ -15,6 +17,7 @@ use bytes::Bytes;
 use crate::client::Client;
 use crate::cluster::Target;
 use crate::error::{CallError, QueryError, unexpected};
+use crate::message_state::{self, MessageState};
 use crate::properties::{MessageProperties, application_headers};
 
 /// A message read by a [`Browser`]. It stays in its queue.
@@ -29,8 +32,7 @@ pub struct BrowsedMessage {
     message: Message,
     ttl_and_priority: Properties,
     schedule: Option<Schedule>,
-    is_unacked: bool,
-    is_delayed: bool,
+    state: Option<MessageState>,
     /// For a stream's message, the generation of its reader in which it arrived.
     pub(crate) generation: u64,
 }
@@ -53,17 +55,21 @@ impl BrowsedMessage {
         &self.message.body
     }
 
-    /// Whether a consumer held the message when it was browsed. Brokers before 0.1.9 do not tell.
+    /// What the message was doing when it was browsed. `None` for a stream's message, and from
+    /// brokers before 0.1.9.
     #[must_use]
-    pub fn is_unacked(&self) -> bool {
-        self.is_unacked
+    pub fn state(&self) -> Option<&MessageState> {
+        self.state.as_ref()
     }
 
-    /// Whether the message was scheduled or waited for a retry when it was browsed. Brokers before
-    /// 0.1.9 do not tell.
+    /// The latest [reason](crate::Delivery::set_failure_reason) that a consumer has given for a
+    /// failed attempt. An empty one counts as none.
     #[must_use]
-    pub fn is_delayed(&self) -> bool {
-        self.is_delayed
+    pub fn failure_reason(&self) -> Option<String> {
+        match self.headers().ok()?.0.remove(FAILURE_HEADER)? {
+            HeaderValue::Text(reason) if !reason.is_empty() => Some(reason),
+            _ => None,
+        }
     }
 
     /// The headers set by the producer; empty if there are none.
@@ -207,6 +213,33 @@ impl Client {
             leader: None,
             last_epoch: Epoch(0),
         }
+    }
+
+    /// Looks up the consumers that hold any of these `messages` of `queue`, for
+    /// [`Hold::consumer`](crate::admin::Hold::consumer). A consumer stays unknown if it has left, if
+    /// its broker does not answer, or if this user may not see its connection.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`].
+    pub async fn identify_holders(
+        &self,
+        queue: impl AsRef<str>,
+        messages: &mut [BrowsedMessage],
+    ) -> Result<(), QueryError> {
+        let mut holds = Vec::new();
+        for message in messages {
+            if let Some(MessageState::Held(hold)) = &mut message.state {
+                holds.push(hold);
+            }
+        }
+        if holds.is_empty() {
+            return Ok(());
+        }
+        let mut query = ClientQuery::default();
+        query.virtual_host = Some(self.virtual_host().clone());
+        query.queue = Some(QueueName::new(queue)?);
+        message_state::identify(holds, self.consumers(&query).await?.items);
+        Ok(())
     }
 
     /// Reads the message at `offset` without consuming it. `None` if it is settled or removed.
@@ -360,20 +393,15 @@ pub(crate) fn messages_of(run: DeliveredRun) -> impl Iterator<Item = BrowsedMess
         message,
         ttl_and_priority,
         schedule,
-        is_unacked: false,
-        is_delayed: false,
+        state: None,
         generation: 0,
     })
 }
 
 fn messages_of_page(page: Browsed) -> impl Iterator<Item = BrowsedMessage> {
-    let Browsed { runs, unacked, delayed, .. } = page;
+    let Browsed { runs, states, .. } = page;
     runs.into_iter().flat_map(messages_of).map(move |message| {
-        let offset = Offset(message.offset);
-        let [is_unacked, is_delayed] = [&unacked, &delayed].map(|ranges| {
-            let at = ranges.partition_point(|range| range.end <= offset);
-            ranges.get(at).is_some_and(|range| range.first <= offset)
-        });
-        BrowsedMessage { is_unacked, is_delayed, ..message }
+        let state = states.as_ref().map(|states| MessageState::of(Offset(message.offset), states));
+        BrowsedMessage { state, ..message }
     })
 }

@@ -106,6 +106,7 @@ pub mod leftovers;
 mod link;
 mod login;
 mod message;
+mod message_state;
 mod mock;
 mod operations;
 pub(crate) mod owned_queue;
@@ -132,6 +133,7 @@ mod tls;
 mod token;
 mod topology;
 mod typed;
+mod update;
 mod upgrade;
 mod users;
 
@@ -163,6 +165,7 @@ pub use consumer::{
 pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, ErrorCode, FlushError,
     InvalidName, Outcome, ProducerError, PublishError, PurgeError, QueryError, SettleError,
+    UpdateError,
 };
 pub use message::{InvalidMessage, Message};
 pub use mock::MockBroker;
@@ -176,3 +179,4 @@ pub use stream::{
 };
 pub use tls::TlsOptions;
 pub use typed::{DecodeError, EncodeError, JSON, MSGPACK};
+pub use update::QueueUpdate;

@@ -109,6 +109,7 @@ fn start_statistics(
         started: process.started,
     };
     let statistics = Statistics::new(sources, cluster.relay.clone());
+    process.scraper.attach_statistics(&statistics);
     process.spawn_until_stop(statistics.clone().keep_history());
     process.spawn_until_stop(statistics.clone().watch_limits());
     process.spawn_until_stop(statistics.counts().clone().follow_channels());

@@ -2,6 +2,7 @@
 
 use bellwether_client::admin::BrowsedMessage;
 use bellwether_client::{Client, QueueName};
+use bellwether_management::operations::message_state;
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -38,6 +39,7 @@ pub async fn run(client: &Client, args: &BrowseArgs, json: bool) -> Result<(), F
         let Some(mut page) = next else { break };
         page.truncate(left);
         left -= page.len();
+        message_state::identify_holders(client, args.name.as_str(), &mut page).await;
         if json {
             write_json(&args.name, &page)?;
             continue;
@@ -62,7 +64,7 @@ pub async fn run(client: &Client, args: &BrowseArgs, json: bool) -> Result<(), F
 }
 
 pub(super) fn message_table() -> Table {
-    table(&["offset", "bytes", "returns", "exchange", "key", "body"])
+    table(&["offset", "bytes", "returns", "state", "exchange", "key", "failure", "body"])
 }
 
 pub(super) fn add_row(rows: &mut Table, message: &BrowsedMessage) {
@@ -70,8 +72,10 @@ pub(super) fn add_row(rows: &mut Table, message: &BrowsedMessage) {
         message.offset().to_string(),
         message.body().len().to_string(),
         message.requeue_count().to_string(),
+        message_state::text(message),
         message.exchange().to_owned(),
         message.routing_key().to_owned(),
+        body_preview(message.failure_reason().unwrap_or_default().as_bytes()),
         match super::body::decoded(message.body(), || message.decode()) {
             Some(value) => body_preview(value.to_string().as_bytes()),
             None => body_preview(message.body()),
@@ -119,6 +123,10 @@ pub(super) fn as_json(queue: &QueueName, message: &BrowsedMessage) -> Value {
         "exchange": message.exchange(),
         "routing_key": message.routing_key(),
     });
+    if let Some(reason) = message.failure_reason() {
+        value["failure_reason"] = reason.into();
+    }
+    message_state::add_to_json(&mut value, message);
     if let Some(due_ms) = message.due_ms() {
         value["due_ms"] = due_ms.into();
     }

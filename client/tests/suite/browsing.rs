@@ -33,8 +33,7 @@ fn browsed(queue: u128, offsets: std::ops::Range<u64>, next: u64, high_watermark
         runs: if offsets.is_empty() { Vec::new() } else { vec![run] },
         next: Offset(next),
         high_watermark: Offset(high_watermark),
-        unacked: Vec::new(),
-        delayed: Vec::new(),
+        states: None,
     }
 }
 

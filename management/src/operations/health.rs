@@ -137,6 +137,8 @@ pub struct HealthView {
     pub(super) tenant_issues: Vec<Issue>,
     /// How many of the issues only say that a tenant is near a limit. They fail no check.
     pub near_limits: usize,
+    /// The note on messages that consumers have held for long.
+    pub(super) long_holds: Option<String>,
 }
 
 impl HealthView {
@@ -165,6 +167,7 @@ impl HealthView {
             leftovers: ClusterLeftovers::default(),
             tenant_issues: Vec::new(),
             near_limits: 0,
+            long_holds: None,
         }
     }
 
@@ -191,7 +194,8 @@ impl HealthView {
         let zookeeper =
             self.conditions.zookeeper_warning().filter(|_| self.status.coordinator_connected);
         let upgrade = self.conditions.finalize_line().map(str::to_owned);
-        [zookeeper, upgrade, self.leftovers.note()].into_iter().flatten().collect()
+        let notes = [zookeeper, upgrade, self.leftovers.note(), self.long_holds.clone()];
+        notes.into_iter().flatten().collect()
     }
 
     /// What is wrong with the coordinator and the brokers.

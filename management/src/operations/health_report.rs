@@ -8,7 +8,7 @@ use super::conditions::Conditions;
 use super::health::{HealthView, query_brokers};
 use super::index_overruns::IndexOverruns;
 use super::leftovers::ClusterLeftovers;
-use super::{balance, blocked_moves, limits, links, replica_moves, sessions};
+use super::{balance, blocked_moves, limits, links, long_holds, replica_moves, sessions};
 
 pub struct HealthReport {
     pub view: HealthView,
@@ -33,7 +33,8 @@ impl HealthReport {
                 tokio::join!(
                     links::issues(client),
                     sessions::issues(client),
-                    limits::issues(client)
+                    limits::issues(client),
+                    long_holds::note(client)
                 )
             },
             replica_moves::query(client, &status),
@@ -43,7 +44,8 @@ impl HealthReport {
         stuck.extend(balance.iter().flat_map(|report| report.obstacles.iter().cloned()));
         let mut view = HealthView::new(&status, &answers, stuck).with_conditions(conditions);
         (view.transfers, view.leftovers, view.overruns) = (transfers, leftovers, overruns);
-        let (of_links, of_sessions, of_limits) = tenants;
+        let (of_links, of_sessions, of_limits, long_holds) = tenants;
+        view.long_holds = long_holds;
         view.near_limits = of_limits.near.len();
         view.tenant_issues = [of_links, of_sessions, of_limits.failing, of_limits.near].concat();
         Ok(HealthReport { view, moves, balance: balance.map_err(|why| why.to_string()) })

@@ -8,7 +8,7 @@ use bellwether_client::stats::QueueStats;
 use super::diagnosis::{Explanation, Verdict};
 use super::facts::Facts;
 use super::text::{counted, quote_for_shell};
-use super::{deduplication, kept, limits, starvation};
+use super::{deduplication, kept, limits, long_holds, starvation};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -23,6 +23,7 @@ pub async fn add_to(explanation: &mut Explanation, client: &Client, facts: &Fact
     let (answer, ()) = tokio::join!(tokio::time::timeout(QUERY_TIMEOUT, asking), of_limits);
     let Ok(Ok(detail)) = answer else { return };
     add_missing_consumer(explanation, &detail.stats);
+    long_holds::add_to(explanation, client, &detail.stats).await;
     starvation::add_to(explanation, &detail.stats);
     deduplication::add_to(explanation, &detail.stats);
     let gathering = kept::RedriveFacts::gather(client, &detail.stats);

@@ -298,7 +298,11 @@
  *
  * @typedef {object} Message
  * @property {number} offset
- * @property {"ready" | "unacked" | "delayed"} state
+ * @property {"ready" | "unacked" | "scheduled" | "retry" | "blocked"} [state] Not in a stream.
+ * @property {number} [held_ms]
+ * @property {MessageHolder | null} [holder]
+ * @property {number} [retry_at_ms]
+ * @property {number | null} [group_head]
  * @property {number} time_ms
  * @property {number | null} due_ms
  * @property {string} exchange
@@ -310,9 +314,24 @@
  * @property {Arguments} properties
  * @property {Record<string, string>} headers
  * @property {{ queue: string, reason: string } | null} death
+ * @property {string | null} [failure_reason]
  * @property {string} [body_text]
  * @property {string} [body_hex]
  * @property {string | null} [body_decoded]
+ *
+ * @typedef {object} FailureGroup
+ * @property {string | null} failure_reason
+ * @property {number} messages
+ * @property {Record<string, number>} dead_lettered
+ *
+ * @typedef {object} MessageHolder
+ * @property {string | null} client_name
+ * @property {string | null} user
+ * @property {string} peer
+ * @property {number} broker
+ * @property {string} protocol
+ * @property {string} connection
+ * @property {string} consumer_tag
  *
  * @typedef {object} MoveReport
  * @property {Record<string, number>} moved

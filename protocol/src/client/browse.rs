@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::ids::{Epoch, Offset, OffsetRange, QueueId};
+use crate::ids::{BrokerId, Epoch, Offset, OffsetRange, QueueId};
 use crate::names::QueueName;
 use crate::wire::wire_struct;
 
@@ -47,10 +47,52 @@ pub struct Browsed {
     pub next: Offset,
     /// The high watermark at the time of the read.
     pub high_watermark: Offset,
-    /// The messages among `runs` that consumers hold. Older brokers send none.
-    pub unacked: Vec<OffsetRange>,
-    /// Those that are scheduled or wait for a retry. Older brokers send none.
-    pub delayed: Vec<OffsetRange>,
+    /// `None` for a stream, and from older brokers.
+    pub states: Option<MessageStates>,
+}
+
+/// The browsed messages that are not ready. Each list is in offset order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MessageStates {
+    /// Those that consumers hold.
+    pub held: Vec<HeldRun>,
+    /// Those that wait for the due time that their producer gave them.
+    pub scheduled: Vec<OffsetRange>,
+    /// Those that wait for a retry, with its time in Unix milliseconds.
+    pub retries: Vec<(OffsetRange, u64)>,
+    /// Those that wait behind their group's head, with its offset if the leader knows it yet.
+    pub blocked: Vec<(OffsetRange, Option<Offset>)>,
+}
+
+impl MessageStates {
+    /// The first offset of each entry, list by list.
+    pub fn starts(&self) -> impl Iterator<Item = Offset> + '_ {
+        let held = self.held.iter().map(|run| run.range.first);
+        held.chain(self.scheduled.iter().map(|range| range.first))
+            .chain(self.retries.iter().map(|(range, _)| range.first))
+            .chain(self.blocked.iter().map(|(range, _)| range.first))
+    }
+
+    /// Drops the entries that begin at or after `end`.
+    pub fn truncate(&mut self, end: Offset) {
+        self.held.retain(|run| run.range.first < end);
+        self.scheduled.retain(|range| range.first < end);
+        self.retries.retain(|(range, _)| range.first < end);
+        self.blocked.retain(|(range, _)| range.first < end);
+    }
+}
+
+/// Consecutive messages that one consumer holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeldRun {
+    /// The messages.
+    pub range: OffsetRange,
+    /// For how long it has held them under this leader. It may be up to a second too long.
+    pub held_ms: u64,
+    /// A relayed consumer's handle, or a native consumer's key, as in the listing of consumers.
+    pub consumer: u64,
+    /// The broker of a relayed consumer's connection.
+    pub relayed_by: Option<BrokerId>,
 }
 
 /// The log that browsed offsets refer to. A queue that was declared again, or that lost the end of
@@ -88,4 +130,6 @@ impl FromStr for Basis {
 
 wire_struct!(Basis { queue, epoch });
 wire_struct!(Browse { queue, from, until, messages_max, bytes_max });
-wire_struct!(Browsed { queue, epoch, runs, next, high_watermark; unacked, delayed });
+wire_struct!(Browsed { queue, epoch, runs, next, high_watermark; states });
+wire_struct!(MessageStates { held, scheduled, retries, blocked });
+wire_struct!(HeldRun { range, held_ms, consumer, relayed_by });

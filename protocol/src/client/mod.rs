@@ -54,7 +54,10 @@ pub use backup::{
 pub use balance::{
     BalanceReport, BrokerUsage, LoadReport, MoveDetail, Placement, PlacementChange, ReplicaLoad,
 };
-pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Basis, Browse, Browsed, InvalidBasis};
+pub use browse::{
+    BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Basis, Browse, Browsed, HeldRun, InvalidBasis,
+    MessageStates,
+};
 pub use consuming::{
     ACK_TIMEOUT_MS, AttachConsumerWith, AttachReader, ConsumerHistory, ConsumerTerms, Extend,
     MOVE_MESSAGES_MAX, Release,

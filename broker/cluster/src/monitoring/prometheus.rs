@@ -9,8 +9,8 @@ use bellwether_shard::telemetry::metrics::memory::{LIMIT, POOL_METRICS};
 use bellwether_shard::telemetry::metrics::partitions::{GROUP_SUMS, PartitionSums, STREAM_SUMS};
 use bellwether_shard::telemetry::metrics::process;
 use bellwether_shard::telemetry::metrics::queues::{
-    CURSOR_METRICS, Column, DEDUPLICATION_METRICS, FOLLOWER_METRICS, QUEUE_METRICS, QueueSample,
-    STREAM_METRICS, ShardSample, TOTAL_METRICS,
+    AGE_METRICS, CURSOR_METRICS, Column, DEDUPLICATION_METRICS, FOLLOWER_METRICS, QUEUE_METRICS,
+    QueueSample, STREAM_METRICS, ShardSample, TOTAL_METRICS,
 };
 use bellwether_shard::telemetry::metrics::topics::{self, TOPIC_METRICS};
 use bellwether_shard::telemetry::metrics::{
@@ -65,6 +65,8 @@ impl Page {
             [("virtual_host", queue.virtual_host.to_string()), ("queue", queue.queue.to_string())]
         };
         self.table(QUEUE_METRICS, &sample.queues, labels);
+        let with_ages = sample.queues.iter().filter(|queue| queue.ages.is_some());
+        self.table(AGE_METRICS, &with_ages.cloned().collect::<Vec<_>>(), labels);
         let with_keys = sample.queues.iter().filter(|queue| queue.deduplication.is_some());
         self.table(DEDUPLICATION_METRICS, &with_keys.cloned().collect::<Vec<_>>(), labels);
         let streams = sample.queues.iter().filter(|queue| queue.stream_bytes.is_some());

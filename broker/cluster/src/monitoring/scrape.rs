@@ -1,7 +1,7 @@
 //! Handles `/metrics` scrapes: combines the broker's counters with queue metrics that are sampled
 //! from the shards on demand.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bellwether_shard::shard::Shards;
@@ -13,6 +13,7 @@ use tokio::sync::{Mutex, oneshot};
 use super::prometheus::render;
 use crate::config::TelemetryConfig;
 use crate::metadata::Catalog;
+use crate::stats::Statistics;
 
 /// How long a sample is reused, so that concurrent scrapers cost the shards no more than one.
 const SAMPLE_CACHE_TTL: Duration = Duration::from_secs(1);
@@ -25,6 +26,7 @@ pub struct Scraper {
     selection: Arc<QueueSelection>,
     shards: OnceLock<Shards>,
     catalog: OnceLock<Catalog>,
+    statistics: OnceLock<Weak<Statistics>>,
     last: Mutex<Option<(Instant, Arc<ShardSample>)>>,
 }
 
@@ -36,6 +38,7 @@ impl Scraper {
             selection: Arc::new(QueueSelection::new(&watch.queues, watch.queues_max)),
             shards: OnceLock::new(),
             catalog: OnceLock::new(),
+            statistics: OnceLock::new(),
             last: Mutex::new(None),
         }
     }
@@ -56,6 +59,11 @@ impl Scraper {
     /// Starts reporting partitioned streams. Only the first call has an effect.
     pub fn attach_catalog(&self, catalog: Catalog) {
         self.catalog.get_or_init(|| catalog);
+    }
+
+    /// Starts reporting the ages of messages. Only the first call has an effect.
+    pub fn attach_statistics(&self, statistics: &Arc<Statistics>) {
+        self.statistics.get_or_init(|| Arc::downgrade(statistics));
     }
 
     /// Renders the response to a scrape.
@@ -102,6 +110,14 @@ impl Scraper {
                 && let Some(parent) = catalog.partitioned_stream_of(&row.virtual_host, &row.queue)
             {
                 all.parents.insert((row.virtual_host.clone(), row.queue.clone()), parent);
+            }
+        }
+        if let Some(statistics) = self.statistics.get().and_then(Weak::upgrade) {
+            let queues = all.queues.iter().filter(|row| row.stream_bytes.is_none());
+            let ids: Vec<_> = queues.map(|row| row.id).collect();
+            let ages = statistics.ages(&ids).await;
+            for row in &mut all.queues {
+                row.ages = ages.get(&row.id).copied();
             }
         }
         Some(all)

@@ -7,13 +7,15 @@ use std::time::{Duration, Instant};
 
 use bellwether_journal::ReadResult;
 use bellwether_log::Record;
+use bellwether_protocol::headers::find_header;
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_shard::shard::statistics::{LeaderSample, OldestBatches, StatisticsQuery};
+use bellwether_shard::telemetry::metrics::queues::QueueAges;
 use rustc_hash::FxHashMap;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::Statistics;
+use super::{Statistics, now_ms};
 
 /// Heads located for one report. The other queues follow in later reports.
 const HEADS_MAX: usize = 4_096;
@@ -33,6 +35,8 @@ const WAIT_MAX: Duration = Duration::from_millis(200);
 pub(super) struct Head {
     /// The end of the batch with the oldest message, and that batch's log time.
     pub arrival: (Offset, u64),
+    /// The oldest message has an `x-death` header.
+    is_dead_letter: bool,
     /// The unsettled messages that were read, the size of their bodies, and their disk space.
     messages: u64,
     body_bytes: u64,
@@ -76,6 +80,26 @@ impl Head {
 }
 
 impl Statistics {
+    /// The ages in those of `queues` that this broker leads and whose heads it can read in time.
+    pub async fn ages(&self, queues: &[QueueId]) -> FxHashMap<QueueId, QueueAges> {
+        let samples = self.sample_queues(queues).await;
+        self.read_heads(&samples).await;
+        let (tracker, now_ms) = (self.tracker(), now_ms());
+        let ages_of = |sample: &LeaderSample| {
+            if sample.oldest.is_none() {
+                return Some(QueueAges::default());
+            }
+            let head = tracker.head(sample)?;
+            let held_ms = sample.activity.longest_hold.map_or(0, |(_, ms)| ms);
+            Some(QueueAges {
+                oldest: Duration::from_millis(now_ms.saturating_sub(head.oldest_at_ms(sample)?)),
+                oldest_is_dead_letter: head.is_dead_letter,
+                longest_hold: Duration::from_millis(held_ms),
+            })
+        };
+        samples.iter().filter_map(|sample| Some((sample.queue, ages_of(sample)?))).collect()
+    }
+
     /// Gives the tracker the heads that it lacks for these samples, as far as the limits allow.
     pub(super) async fn read_heads(&self, samples: &[LeaderSample]) {
         let wanted: FxHashMap<QueueId, &LeaderSample> = {
@@ -139,6 +163,9 @@ fn read(OldestBatches { queue, unsettled, batches }: OldestBatches) -> Option<(Q
         let messages = (batch.base().0..).map(Offset).zip(enqueue.messages.iter());
         let mut count = 0;
         for (_, message) in messages.filter(|(offset, _)| contains(&unsettled, *offset)) {
+            if head.messages + count == 0 {
+                head.is_dead_letter = message.headers.as_ref().is_some_and(has_death);
+            }
             count += 1;
             head.body_bytes += message.body.len() as u64;
         }
@@ -146,6 +173,10 @@ fn read(OldestBatches { queue, unsettled, batches }: OldestBatches) -> Option<(Q
         head.stored_bytes += batch.bytes().len() as u64 * count / u64::from(batch.count().max(1));
     }
     Some((queue, head?))
+}
+
+fn has_death(encoded: &bytes::Bytes) -> bool {
+    find_header(encoded, "x-death").is_some()
 }
 
 fn contains(ascending: &[OffsetRange], offset: Offset) -> bool {

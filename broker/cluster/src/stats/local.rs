@@ -180,6 +180,17 @@ impl Statistics {
 
     /// The part of [`Statistics::broker_report`] that concerns `queues`.
     async fn queues_report(&self, queues: &[QueueId]) -> BrokerReport {
+        let samples = self.sample_queues(queues).await;
+        let now = Instant::now();
+        self.read_heads(&samples).await;
+        let owners = self.sources.registry.owners_of(queues);
+        let tracker = self.tracker();
+        let queues = samples.iter().map(|one| (one.queue, tracker.activity(now, one))).collect();
+        BrokerReport { queues, owners, ..BrokerReport::default() }
+    }
+
+    /// Samples those of `queues` that this broker leads, as far as their shards answer.
+    pub(super) async fn sample_queues(&self, queues: &[QueueId]) -> Vec<LeaderSample> {
         let mut by_shard: BTreeMap<usize, Vec<QueueId>> = BTreeMap::new();
         for queue in queues {
             by_shard.entry(self.sources.shards.shard_of(*queue)).or_default().push(*queue);
@@ -187,13 +198,7 @@ impl Statistics {
         let asked = by_shard.into_iter().map(|(shard, queues)| {
             self.ask_shard(shard, |reply| StatisticsQuery::SomeQueues(queues, reply))
         });
-        let samples: Vec<_> = join_all(asked).await.into_iter().flatten().flatten().collect();
-        let now = Instant::now();
-        self.read_heads(&samples).await;
-        let owners = self.sources.registry.owners_of(queues);
-        let tracker = self.tracker();
-        let queues = samples.iter().map(|one| (one.queue, tracker.activity(now, one))).collect();
-        BrokerReport { queues, owners, ..BrokerReport::default() }
+        join_all(asked).await.into_iter().flatten().flatten().collect()
     }
 
     async fn queue_report(&self, queue: QueueId) -> Result<Option<QueueReport>, ErrorBody> {

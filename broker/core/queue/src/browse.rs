@@ -1,9 +1,9 @@
 //! Browsing (peek): lists unsettled messages without consuming them.
 
+use bellwether_protocol::client::MessageStates;
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use crate::Queue;
-use crate::ranges::merged;
 
 /// Maximum runs per browse call: 1,024. If every other message is settled, each run is a single
 /// message, and each run carries its own exchange name and routing key.
@@ -45,24 +45,29 @@ impl Queue {
         (shown, at.max(within.first))
     }
 
-    /// The first [`BROWSE_RUNS_MAX`] runs in `within` that consumers hold.
+    /// The messages in `within` that wait for a time or for their group, with retry times in log
+    /// time. Each list ends after one entry more than [`BROWSE_RUNS_MAX`].
     #[must_use]
-    pub fn unacked_in(&self, within: OffsetRange) -> Vec<OffsetRange> {
-        let Some(serving) = &self.serving else { return Vec::new() };
-        first_runs(serving.consumers().held_in(within))
-    }
-
-    /// The first [`BROWSE_RUNS_MAX`] runs in `within` that are scheduled or wait for a retry.
-    #[must_use]
-    pub fn delayed_in(&self, within: OffsetRange) -> Vec<OffsetRange> {
-        let Some(serving) = &self.serving else { return Vec::new() };
+    pub fn waiting_states(&self, within: OffsetRange) -> MessageStates {
+        let mut states = MessageStates::default();
+        let Some(serving) = &self.serving else { return states };
+        let limit = BROWSE_RUNS_MAX + 1;
+        states.scheduled = serving.schedule.unreleased().runs(within).take(limit).collect();
+        let delays = &self.state.delays;
         let retries = serving.waiting.delayed().messages().runs(within);
-        first_runs(serving.schedule.unreleased().runs(within).chain(retries))
+        let timed = retries.flat_map(|run| delays.parts(run));
+        let timed = timed.filter_map(|part| Some((part, delays.at(part.first).0?)));
+        states.retries = timed.take(limit).collect();
+        let blocked = serving.waiting.blocked_in(within);
+        for offset in blocked.flat_map(|run| run.first.0..run.end.0).map(Offset) {
+            let head = self.state.index.groups.summary_of(offset).map(|group| group.head);
+            let is_full = states.blocked.len() == limit;
+            match states.blocked.last_mut() {
+                Some((run, same)) if run.end == offset && *same == head => run.end = offset.plus(1),
+                _ if is_full => break,
+                _ => states.blocked.push((OffsetRange::new(offset, offset.plus(1)), head)),
+            }
+        }
+        states
     }
-}
-
-fn first_runs(runs: impl Iterator<Item = OffsetRange>) -> Vec<OffsetRange> {
-    let mut runs = merged(runs.collect());
-    runs.truncate(BROWSE_RUNS_MAX);
-    runs
 }

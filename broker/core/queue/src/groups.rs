@@ -44,6 +44,10 @@ impl Rounds {
         self.blocked.len()
     }
 
+    pub fn blocked_in(&self, within: OffsetRange) -> impl Iterator<Item = OffsetRange> + '_ {
+        self.blocked.runs(within)
+    }
+
     pub fn sets(&self) -> [&OffsetSet; 3] {
         [&self.next, &self.ungrouped, &self.blocked]
     }

@@ -80,6 +80,10 @@ impl Waiting {
         self.rounds.as_ref().map_or(0, |rounds| rounds.blocked())
     }
 
+    pub fn blocked_in(&self, within: OffsetRange) -> impl Iterator<Item = OffsetRange> + '_ {
+        self.rounds.iter().flat_map(move |rounds| rounds.blocked_in(within))
+    }
+
     pub fn has_returning(&self) -> bool {
         !self.returning.is_empty()
     }

@@ -178,11 +178,11 @@ fn build_response(
             return Err(why.to_owned());
         }
     };
-    let [unacked, delayed] = [browsing.unacked, browsing.delayed].map(|mut ranges| {
-        ranges.retain(|range| range.first < next);
-        ranges
-    });
-    Ok(Browsed { queue, epoch, runs, next, high_watermark, unacked, delayed })
+    let mut states = browsing.states;
+    if let Some(states) = &mut states {
+        states.truncate(next);
+    }
+    Ok(Browsed { queue, epoch, runs, next, high_watermark, states })
 }
 
 /// The batches that overlap `first..end`. `batches` must be in offset order.

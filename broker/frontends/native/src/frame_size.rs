@@ -258,7 +258,8 @@ fn response_size(response: &Response) -> usize {
         }
         Response::Browsed(browsed) => {
             let messages: usize = browsed.runs.iter().map(|run| run.messages.len()).sum();
-            (browsed.runs.len() + browsed.unacked.len() + browsed.delayed.len()) * ENTRY + messages
+            let states = browsed.states.as_ref().map_or(0, |states| states.starts().count());
+            (browsed.runs.len() + states) * ENTRY + messages
         }
         Response::ConsumerAttached(attached) => {
             size_of_val(attached.held.as_slice()) + size_of_val(attached.settled.as_slice())

@@ -96,6 +96,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 let tag = format!("consumer-{}", consumer.handle.0);
                 let mut row = registration.consumer(consumer.queue_name.clone(), tag);
                 row.handle = Some(consumer.handle);
+                row.key = Some(consumer.key.0);
                 inspection.consumers.push((row, Some(consumer.key)));
             }
         }

@@ -128,7 +128,14 @@ impl Shard {
                 send_reply(reply, described);
             }
             ShardInput::Browse { queue, look, reply } => match self.browser(queue) {
-                Ok(browser) => browser.browse(look, reply),
+                Ok(browser) => {
+                    let (local, now) = (&self.queues[&queue], self.context.now);
+                    let held = |within| match local.service() {
+                        Some(service) => service.held_runs(local.log(), now, within),
+                        None => Vec::new(),
+                    };
+                    browser.browse(look, held, reply);
+                }
                 Err(error) => send_reply(reply, Err(error)),
             },
             ShardInput::Export { queue, which, within, reply } => match self.browser(queue) {

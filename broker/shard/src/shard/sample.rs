@@ -105,5 +105,7 @@ fn row(queue: &LocalQueue, stream_bytes: Option<u64>) -> QueueSample {
         is_paused: log.definition().paused,
         stream_bytes,
         deduplication: deduplication_stats(log),
+        id: log.id(),
+        ages: None,
     }
 }

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::Batch;
+use bellwether_protocol::client::HeldRun;
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ConsumerHandle};
+use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ConsumerHandle, Offset, OffsetRange};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_protocol::peer::ReaderReport;
 use bellwether_queue::ConsumerState;
@@ -159,6 +160,14 @@ pub trait Service: Any + Send {
     fn consumer_count(&self) -> u32;
     /// The native consumers, and the relayed ones that wait for their turn.
     fn consumer_samples(&self, log: &ReplicatedLog) -> Vec<ConsumerSample>;
+    /// The messages in `within` that consumers hold, in offset order.
+    fn held_runs(&self, _log: &ReplicatedLog, _now: Instant, _within: OffsetRange) -> Vec<HeldRun> {
+        Vec::new()
+    }
+    /// The message that a consumer has held longest, and for how many milliseconds.
+    fn longest_hold(&self, _log: &ReplicatedLog, _now: Instant) -> Option<(Offset, u64)> {
+        None
+    }
     /// The queues that do not take the messages that this one transfers to them.
     fn blocked_targets(&self, _log: &ReplicatedLog, _now: Instant) -> Vec<BlockedTarget> {
         Vec::new()

@@ -156,6 +156,7 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
     activity.kept = Some(log.machine().kept_stats()).filter(|kept| kept.messages() > 0);
     activity.dead_letters_dropped = term.dead_letters_dropped();
     activity.consumers = queue.consumer_count();
+    activity.longest_hold = queue.service().and_then(|it| it.longest_hold(log, ctx.now));
     // The state machine knows the sizes only if a work queue has a byte limit.
     let is_stream = QueueKind::of(log.id()).is_stream();
     let on_disk = oldest.is_some() && (is_stream || log.definition().limits.max_bytes.is_none());

@@ -2,12 +2,14 @@
 
 pub mod export;
 pub mod export_file;
+pub mod failures;
 mod filter;
 pub mod remove;
 mod scan;
 
 use bellwether_client::admin::SearchPage;
 use bellwether_client::{Client, QueueName};
+use bellwether_management::operations::message_state;
 use clap::Args;
 
 use super::browse::{add_row, as_json, message_table};
@@ -72,12 +74,13 @@ async fn search_one(
     let mut rows = message_table();
     let mut found = 0;
     let ended = loop {
-        let page = match scan.next_page(limit - found).await {
+        let mut page = match scan.next_page(limit - found).await {
             Ok(Some(page)) => page,
             Err(failure) if scan.scanned == 0 => return Err(failure),
             other => break other.map(drop),
         };
         found += page.matches.len() as u64;
+        message_state::identify_holders(client, name.as_str(), &mut page.matches).await;
         match json {
             true => write_json(name, &page)?,
             false => page.matches.iter().for_each(|message| add_row(&mut rows, message)),

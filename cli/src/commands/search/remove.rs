@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use bellwether_client::{Client, QueueName};
+use bellwether_management::operations::message_state;
 use bellwether_management::operations::removal::remove_each;
 use clap::Args;
 use serde_json::json;
@@ -91,10 +92,12 @@ pub async fn preview(
     let mut rows = message_table();
     let mut listed = Vec::new();
     let mut counts = Counts::default();
-    while let Some(page) = scan.next_page(counts.left(max)).await? {
+    while let Some(mut page) = scan.next_page(counts.left(max)).await? {
         counts.affected += client.count_removable(name, page.basis, &page.offsets()).await?;
         counts.matched += page.matches.len() as u64;
-        for message in page.matches.iter().take(LISTED_MAX - listed.len()) {
+        page.matches.truncate(LISTED_MAX - listed.len());
+        message_state::identify_holders(client, name.as_str(), &mut page.matches).await;
+        for message in &page.matches {
             add_row(&mut rows, message);
             listed.push(message.offset());
         }

@@ -456,6 +456,24 @@ groups:
           summary: "A queue has messages but no consumers"
           description: "Queue {{ $labels.queue }} in virtual host {{ $labels.virtual_host }} holds {{ $value }} messages and has had no consumer for 30 minutes."
           runbook_url: docs/runbooks.md#bellwetherqueuewithoutconsumers
+      - alert: BellwetherQueueAgeing
+        expr: 'bellwether_queue_oldest_message_age_seconds{job="bellwether"} > 3600 and (bellwether_queue_delayed_messages{job="bellwether"} == 0 or bellwether_queue_longest_hold_seconds{job="bellwether"} > 3600 or min_over_time((bellwether_queue_ready_messages{job="bellwether"} - bellwether_queue_delayed_messages{job="bellwether"})[1h:5m]) > 0) unless (bellwether_queue_oldest_message_is_dead_letter{job="bellwether"} == 1 and bellwether_queue_consumers{job="bellwether"} == 0)'
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A queue's oldest message is over an hour old"
+          description: "The oldest message of queue {{ $labels.queue }} in virtual host {{ $labels.virtual_host }} arrived {{ $value | humanizeDuration }} ago."
+          runbook_url: docs/runbooks.md#bellwetherqueueageing
+      - alert: BellwetherDeadLetterQueueFills
+        expr: 'max by (virtual_host, queue) (bellwether_queue_ready_messages{job="bellwether"} and bellwether_queue_oldest_message_is_dead_letter{job="bellwether"} == 1 and bellwether_queue_oldest_message_age_seconds{job="bellwether"} > 900) unless max by (virtual_host, queue) (bellwether_queue_ready_messages{job="bellwether"}) <= max by (virtual_host, queue) (bellwether_queue_ready_messages{job="bellwether"} offset 1h)'
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Dead letters are piling up"
+          description: "Dead-letter queue {{ $labels.queue }} in virtual host {{ $labels.virtual_host }} has grown to {{ $value }} messages in the last hour."
+          runbook_url: docs/runbooks.md#bellwetherdeadletterqueuefills
       - alert: BellwetherVersionsDiffer
         expr: 'count(count by (version) (bellwether_build_info{job="bellwether"})) > 1'
         for: 1h

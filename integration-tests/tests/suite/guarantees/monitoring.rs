@@ -352,9 +352,67 @@ fn streams_and_scheduled_messages_need_no_consumer() {
     );
 }
 
+#[test]
+fn scheduled_messages_and_parked_dead_letters_do_not_age_a_queue() {
+    let mut page = Vec::new();
+    for (queue, delayed, is_dead_letter) in [("reminders", 7, 0), ("failed", 0, 1), ("jobs", 0, 0)]
+    {
+        for (name, value) in [
+            ("ready_messages", 7),
+            ("delayed_messages", delayed),
+            ("consumers", 0),
+            ("longest_hold_seconds", 0),
+            ("oldest_message_age_seconds", 7_200),
+            ("oldest_message_is_dead_letter", is_dead_letter),
+        ] {
+            let labels = format!("{{virtual_host=\"/\",queue=\"{queue}\"}}");
+            page.push(format!("bellwether_queue_{name}{labels} {value}"));
+        }
+    }
+    assert_alert(
+        "BellwetherQueueAgeing",
+        &page.join("\n"),
+        json!({ "severity": "warning", "virtual_host": "/", "queue": "jobs" }),
+        [
+            "A queue's oldest message is over an hour old",
+            "The oldest message of queue jobs in virtual host / arrived 2h 0m 0s ago.",
+        ],
+    );
+}
+
+#[test]
+fn only_a_growing_queue_of_dead_letters_fills() {
+    let mut input = Vec::new();
+    for (queue, ready, is_dead_letter) in [
+        ("filling", "0+1x180", "1+0x180"),
+        ("parked", "13+0x180", "1+0x180"),
+        ("backlog", "0+1x180", "0+0x180"),
+    ] {
+        for (name, values) in [
+            ("ready_messages", ready),
+            ("oldest_message_age_seconds", "0+60x180"),
+            ("oldest_message_is_dead_letter", is_dead_letter),
+        ] {
+            let labels = format!("{{job=\"bellwether\",virtual_host=\"/\",queue=\"{queue}\"}}");
+            let series = format!("bellwether_queue_{name}{labels}");
+            input.push(json!({ "series": series, "values": values }));
+        }
+    }
+    let tests = json!([{
+        "interval": "1m",
+        "input_series": input,
+        "promql_expr_test": [{
+            "expr": "max by (queue) (ALERTS{alertname=\"BellwetherDeadLetterQueueFills\"})",
+            "eval_time": "150m",
+            "exp_samples": [{ "labels": "{queue=\"filling\"}", "value": 1 }],
+        }],
+    }]);
+    test_rules_every("10m", tempfile::tempdir().unwrap().path(), &tests).unwrap();
+}
+
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 59] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 61] = [
     ("BrokerDown", &[("up", "0+0x180")]),
     ("NoBrokerScraped", &[("up", "_x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
@@ -437,6 +495,15 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 59] = [
         &[
             ("bellwether_queue_ready_messages", "7+0x180"),
             ("bellwether_queue_consumers", "0+0x180"),
+        ],
+    ),
+    ("QueueAgeing", &[("bellwether_queue_oldest_message_age_seconds", "0+60x180")]),
+    (
+        "DeadLetterQueueFills",
+        &[
+            ("bellwether_queue_ready_messages", "0+1x180"),
+            ("bellwether_queue_oldest_message_age_seconds", "0+60x180"),
+            ("bellwether_queue_oldest_message_is_dead_letter", "1+0x180"),
         ],
     ),
     ("VersionsDiffer", &[("bellwether_build_info", "1+0x180")]),

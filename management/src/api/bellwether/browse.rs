@@ -9,6 +9,7 @@ use super::{BASIS_EXAMPLE, from_leader, limit};
 use crate::api::input::{Parameters, Segments};
 use crate::api::messages::properties_json;
 use crate::api::{Answer, Route, scope};
+use crate::operations::message_state;
 use crate::operations::moving::Death;
 use crate::operations::text::{header_json, hex};
 use crate::{ApiError, Caller};
@@ -23,8 +24,15 @@ pub(super) fn example() -> Value {
         "offset": 7, "time_ms": 1_700_000_000_000_u64, "exchange": "", "routing_key": "orders",
         "state": "ready", "redelivered": false, "requeues": 0, "bytes": 2, "truncated": false,
         "due_ms": 1_700_000_060_000_u64,
+        "retry_at_ms": 1_700_000_090_000_u64, "group_head": 5, "held_ms": 93_000,
+        "holder": {
+            "client_name": "billing-2", "user": "billing", "peer": "10.0.0.7:51234", "broker": 2,
+            "protocol": "AMQP 0-9-1", "connection": "10.0.0.7:51234 -> 10.0.0.2:5672",
+            "consumer_tag": "ctag-1",
+        },
         "properties": { "content_type": "application/msgpack" }, "headers": { "attempt": "2" },
         "death": { "queue": "jobs", "reason": "rejected" },
+        "failure_reason": "the carrier is down",
         "body_text": "for UTF-8", "body_hex": "9107", "body_decoded": "[7]",
     })
 }
@@ -47,7 +55,8 @@ async fn list(caller: Caller, path: Segments, parameters: Parameters) -> Answer 
     let mut browser = client.browse(name)?.starting_at(from).page_messages(limit + 1);
     let mut items = Vec::new();
     let mut next = None;
-    'pages: while let Some(page) = from_leader(name, browser.next_page()).await? {
+    'pages: while let Some(mut page) = from_leader(name, browser.next_page()).await? {
+        message_state::identify_holders(&client, name, &mut page).await;
         for message in page {
             if items.len() == limit as usize {
                 next = Some(message.offset());
@@ -75,14 +84,8 @@ pub(super) fn as_json(message: &BrowsedMessage) -> Result<Value, ApiError> {
         HeaderValue::Text(text) => (name.clone(), json!(text)),
         other => (name.clone(), json!(header_json(other).to_string())),
     });
-    let state = match (message.is_unacked(), message.is_delayed()) {
-        (true, _) => "unacked",
-        (false, true) => "delayed",
-        (false, false) => "ready",
-    };
     let mut value = json!({
         "offset": message.offset(),
-        "state": state,
         "time_ms": message.time_ms(),
         "due_ms": message.due_ms(),
         "exchange": message.exchange(),
@@ -92,7 +95,9 @@ pub(super) fn as_json(message: &BrowsedMessage) -> Result<Value, ApiError> {
         "properties": properties,
         "headers": texts.collect::<Map<_, _>>(),
         "death": death,
+        "failure_reason": message.failure_reason(),
     });
+    message_state::add_to_json(&mut value, message);
     add_body(&mut value, message.body());
     // JSON is shown from its text, which keeps its numbers and the order of its keys.
     let is_json = properties["content_type"].as_str().is_some_and(|name| name.contains("json"));

@@ -4,6 +4,7 @@ import { h } from "../core/dom.js";
 import { age, bytes, count, dateTime, hexDump, indentJson, plain } from "../core/format.js";
 import { facts, segments } from "./blocks.js";
 import { icon } from "./icons.js";
+import { stateBadge, stateFacts } from "./message-state.js";
 import { badge, chips, code, exchangeLink, muted, name, queueLink } from "./text.js";
 
 /**
@@ -30,6 +31,14 @@ export function previewList(messages) {
   );
 }
 
+/**
+ * A consumer's own text, or the lack of one.
+ * @param {string | null} reason
+ */
+export function failureReason(reason) {
+  return reason ? h("span.reason", null, name(reason)) : muted("No reason given");
+}
+
 /** @param {Message} message */
 function preview(message) {
   const text = message.body_decoded ?? message.body_text ?? message.body_hex ?? "";
@@ -47,21 +56,21 @@ export function summary(message, checkbox) {
     checkbox,
     icon("chevron"),
     muted(`#${message.offset}`),
-    h("span.preview", null, preview(message)),
+    h(
+      "span.preview",
+      null,
+      preview(message),
+      message.failure_reason &&
+        h("span.preview.failure", null, "Failed: ", name(message.failure_reason)),
+    ),
     chips(
-      message.state === "unacked" && badge("held by a consumer", "accent"),
-      message.state === "delayed" && badge(delayText(message), "accent"),
+      stateBadge(message),
       message.death && badge(message.death.reason, "warning"),
       message.redelivered && badge("redelivered"),
     ),
     h("span.muted.number.roomy", null, bytes(message.bytes)),
     h("span.muted.number.roomy", null, `${age(message.time_ms)} ago`),
   );
-}
-
-/** @param {Message} message */
-function delayText({ requeues }) {
-  return requeues > 0 ? "waits for a retry" : "scheduled";
 }
 
 /**
@@ -114,12 +123,14 @@ export function about(queue, message, actions) {
     "div.stack",
     null,
     facts([
+      ...stateFacts(message),
       ["Arrived", dateTime(message.time_ms)],
       ["Due", message.due_ms !== null && dateTime(message.due_ms)],
       ["Exchange", exchangeLink(queue.vhost, message.exchange)],
       ["Routing key", name(message.routing_key)],
       ["Requeues", message.requeues || null],
       ["Dead letter from", death && [queueLink(queue.vhost, death.queue), ` (${death.reason})`]],
+      ["Failure reason", message.failure_reason ? failureReason(message.failure_reason) : null],
       ...rows(properties),
     ]),
     Object.keys(headers).length > 0 && [h("h3", null, "Headers"), facts(rows(withDates(headers)))],

@@ -10,7 +10,7 @@ import { amount } from "./queues.js";
 
 /**
  * @import { Child } from "../core/dom.js"
- * @import { Holder, ScheduledMessage } from "../types.js"
+ * @import { Chosen, Holder, Queue, ScheduledMessage } from "../types.js"
  * @typedef {keyof typeof CHANGES} Change
  * @typedef {{ message_id: string } | { offsets: number[], queue_id: string } | { all: true }} Selection
  */
@@ -47,6 +47,18 @@ export function confirmAll(holder, change, total) {
   if (endsRetries) what.push(". Every message that waits for a retry becomes ready too");
   const subject = endsRetries ? "all delayed messages" : "all scheduled messages";
   confirm(holder, change, subject, what, { all: true });
+}
+
+/**
+ * Releases browsed messages that are scheduled or wait for a retry.
+ * @param {Queue} queue
+ * @param {Chosen} chosen
+ */
+export function confirmRelease({ vhost, name }, { basis, messages }) {
+  const offsets = messages.map(({ offset }) => offset);
+  const [queue_id = ""] = basis.split(".");
+  const what = counted(offsets.length, "message");
+  confirm({ kind: "queues", vhost, name }, "release", what, what, { offsets, queue_id });
 }
 
 /** @param {Holder} holder */

@@ -15,6 +15,8 @@ import { saveMessages } from "../forms/messages.js";
 import { openMove, openRedrive } from "../forms/moves.js";
 import { openPublishFile } from "../forms/publish-file.js";
 import { confirmRemove } from "../forms/removal.js";
+import { confirmRelease } from "../forms/scheduled.js";
+import { FailureGroups } from "./queue-failures.js";
 import { currentFilter, MessageSearch, searchForm } from "./queue-search.js";
 
 /**
@@ -46,6 +48,8 @@ export class MessageBrowser {
   #selection = new RowSelection(({ offset, time_ms }) => [offset, time_ms]);
   /** @type {MessageSearch | null} */
   #search = null;
+  /** @type {FailureGroups | null} Only if the first page has a message that has failed. */
+  #failures = null;
 
   /**
    * @param {string} vhost
@@ -77,7 +81,7 @@ export class MessageBrowser {
     const list = snapshot
       ? loaded(snapshot, (page) => this.#list(queue, page))
       : empty("queue", "Reading messages…");
-    return card("Messages", tools, form, list);
+    return [this.#failures?.view(queue), card("Messages", tools, form, list)];
   }
 
   /** A search must not go on reading the queue after the user has left it. */
@@ -90,10 +94,11 @@ export class MessageBrowser {
     const request = currentRequest();
     this.#request = request;
     this.#search?.stop();
+    this.#failures?.stop();
     const filter = currentFilter();
     this.#search = filter && new MessageSearch(this.#queue, filter);
     if (this.#search) {
-      [this.#snapshot, this.#readAt] = [null, Date.now()];
+      [this.#snapshot, this.#readAt, this.#failures] = [null, Date.now(), null];
       addEventListener("hashchange", this.#endSearch, { once: true, capture: true });
       return this.#search.run();
     }
@@ -103,6 +108,10 @@ export class MessageBrowser {
     );
     if (request !== this.#request) return;
     [this.#snapshot, this.#readAt] = [snapshot, Date.now()];
+    const firstPage = "items" in snapshot && !parameter("from") ? snapshot.items : [];
+    const hasFailures = firstPage.some((message) => message.death || message.failure_reason);
+    this.#failures = hasFailures ? new FailureGroups(this.#queue) : null;
+    this.#failures?.run(false);
     emit("redraw");
   }
 
@@ -191,10 +200,16 @@ export class MessageBrowser {
  */
 function actions(queue, chosen, what) {
   const deadLetters = { ...chosen, messages: chosen.messages.filter(({ death }) => death) };
+  const delayed = {
+    ...chosen,
+    messages: chosen.messages.filter(({ state }) => state === "retry" || state === "scheduled"),
+  };
   const mayMove = mayAny("write", queue.vhost);
   return [
     button(`Save ${what}`, () => saveMessages(queue, chosen), "small"),
     queue.type !== "stream" && [
+      delayed.messages.length > 0 &&
+        button(`Release ${what}`, () => confirmRelease(queue, delayed), "small"),
       mayMove &&
         deadLetters.messages.length > 0 &&
         button(`Redrive ${what}`, () => openRedrive(queue, deadLetters), "small"),

@@ -267,6 +267,8 @@ record! {
         protocol_version: Option<String>,
         /// What only a consumer of the stream protocol has.
         stream_subscription: Option<StreamSubscriptionStats>,
+        /// Identifies a native consumer within its broker.
+        key: Option<u64>,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{HistoryPoint, Rates, Traffic};
 use crate::client::{AmqpDeclaration, QueueOptions, QueueSummary};
-use crate::ids::BrokerId;
+use crate::ids::{BrokerId, Offset};
 use crate::names::VirtualHost;
 use crate::wire::wire_enum;
 
@@ -39,6 +39,8 @@ record! {
         paused: bool,
         /// `classic`, `quorum` or `stream`, which may be the virtual host's default.
         queue_type: Option<String>,
+        /// A JSON object with `[original, previous]` for each option that an update has changed.
+        earlier_values: Option<String>,
     }
 }
 
@@ -127,6 +129,8 @@ record! {
         kept: Option<KeptStats>,
         /// The dead letters and kept messages that the current leader has dropped.
         dead_letters_dropped: u64,
+        /// The message that a consumer has held longest under this leader, and the milliseconds.
+        longest_hold: Option<(Offset, u64)>,
     }
 }
 

@@ -415,8 +415,7 @@ fn responses() -> Vec<(&'static str, Response)> {
                 }],
                 next: Offset(12),
                 high_watermark: Offset(2000),
-                unacked: Vec::new(),
-                delayed: Vec::new(),
+                states: None,
             }),
         ),
         (

@@ -132,10 +132,6 @@ impl Consumers {
         consumer.is_some_and(|consumer| ranges.iter().all(|range| consumer.held.contains(*range)))
     }
 
-    pub fn held_in(&self, within: OffsetRange) -> impl Iterator<Item = OffsetRange> + '_ {
-        self.attached.values().flat_map(move |consumer| consumer.held.runs(within))
-    }
-
     pub fn holds_any(&self, key: u64) -> bool {
         self.get(key).is_some_and(|consumer| !consumer.held.is_empty())
     }

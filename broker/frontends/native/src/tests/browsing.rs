@@ -75,8 +75,7 @@ fn browsing(shown: Vec<BrowsedRun>, batches: Vec<Batch>, lease: Lease) -> Browse
         held: None,
         stream_offsets: None,
         exported: Vec::new(),
-        unacked: Vec::new(),
-        delayed: Vec::new(),
+        states: None,
     }
 }
 

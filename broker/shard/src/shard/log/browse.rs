@@ -5,11 +5,12 @@
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_journal::ReadResult;
 use bellwether_log::Batch;
+use bellwether_protocol::client::{HeldRun, MessageStates};
 use bellwether_protocol::deduplication::Marker;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::saved::PAGE_BYTES;
-use bellwether_queue::{BrowsedRun, ClockOffsets, ExportedRun, Queue};
+use bellwether_queue::{BROWSE_RUNS_MAX, BrowsedRun, ClockOffsets, ExportedRun, Queue};
 use tokio::sync::oneshot;
 
 use super::backup::pause_ended_error;
@@ -50,10 +51,8 @@ pub struct BrowseResult {
     pub lease: Lease,
     /// The matching messages, up to the limit of one request.
     pub shown: Vec<BrowsedRun>,
-    /// The parts of `shown` that consumers hold.
-    pub unacked: Vec<OffsetRange>,
-    /// The parts of `shown` that are scheduled or wait for a retry.
-    pub delayed: Vec<OffsetRange>,
+    /// The parts of `shown` that are not ready. `None` for a stream or a backup.
+    pub states: Option<MessageStates>,
     /// Takes the place of `shown` for a backup.
     pub exported: Vec<ExportedRun>,
     /// `shown` is complete up to this offset.
@@ -100,8 +99,35 @@ impl<'a> Browser<'a> {
         })
     }
 
-    pub fn browse(&self, look: BrowseRange, reply: BrowseReply) {
-        self.read_for(self.select(look), look.bytes_max, reply);
+    /// `held` lists the messages in a range that consumers hold.
+    pub fn browse(
+        &self,
+        look: BrowseRange,
+        held: impl FnOnce(OffsetRange) -> Vec<HeldRun>,
+        reply: BrowseReply,
+    ) {
+        let mut browsing = self.select(look);
+        if let Some(last) = browsing.shown.last().filter(|_| !self.is_stream()) {
+            let within = OffsetRange::new(look.from, last.run.end);
+            let mut states = MessageStates { held: held(within), ..self.waiting_states(within) };
+            // The page ends early if its states would not fit a response.
+            let mut starts: Vec<Offset> = states.starts().collect();
+            starts.sort_unstable();
+            if let Some(&end) = starts.get(BROWSE_RUNS_MAX) {
+                states.truncate(end);
+                browsing = self.select(BrowseRange { until: Some(end), ..look });
+            }
+            browsing.states = Some(states);
+        }
+        self.read_for(browsing, look.bytes_max, reply);
+    }
+
+    fn waiting_states(&self, within: OffsetRange) -> MessageStates {
+        let mut states = self.machine.waiting_states(within);
+        for (_, at_ms) in &mut states.retries {
+            *at_ms = at_ms.saturating_add_signed(self.clock_offsets.current().offset_ms);
+        }
+        states
     }
 
     /// Reads a page of a backup.
@@ -173,11 +199,8 @@ impl<'a> Browser<'a> {
         let until = look.until.map_or(high_watermark, |until| until.min(high_watermark));
         let within = OffsetRange::new(look.from.min(until), until);
         let (shown, next) = self.machine.browse(within, look.messages_max);
-        let listed = shown.last().filter(|_| stream_offsets.is_none());
-        let listed = listed.map(|last| OffsetRange::new(within.first, last.run.end));
         Box::new(BrowseResult {
-            unacked: listed.map_or_else(Vec::new, |range| self.machine.unacked_in(range)),
-            delayed: listed.map_or_else(Vec::new, |range| self.machine.delayed_in(range)),
+            states: None,
             epoch: self.term.epoch(),
             lease: self.term.lease().clone(),
             shown,

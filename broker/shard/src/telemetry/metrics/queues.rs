@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bellwether_protocol::client::QueueCounts;
 use bellwether_protocol::client::stats::DeduplicationStats;
-use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{CursorName, ExchangeName, QueueName, VirtualHost};
 use wildmatch::WildMatch;
 
@@ -80,6 +80,7 @@ pub fn cursor_rank(has_reader: bool, lag: u64) -> Option<u64> {
 /// A sample of one queue led by this broker.
 #[derive(Clone, Debug)]
 pub struct QueueSample {
+    pub id: QueueId,
     pub virtual_host: VirtualHost,
     pub queue: QueueName,
     pub importance: Importance,
@@ -91,6 +92,16 @@ pub struct QueueSample {
     /// The bytes that a stream retains. `None` for any other queue.
     pub stream_bytes: Option<u64>,
     pub deduplication: Option<DeduplicationStats>,
+    /// Filled in after the merge, unless the queue is a stream or its head was not read in time.
+    pub ages: Option<QueueAges>,
+}
+
+/// For how long a queue's messages have waited.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QueueAges {
+    pub oldest: Duration,
+    pub oldest_is_dead_letter: bool,
+    pub longest_hold: Duration,
 }
 
 /// A sample of one cursor of a stream led by this broker.
@@ -343,6 +354,34 @@ pub const QUEUE_METRICS: &[Column<QueueSample, u64>] = &[
     ),
 ];
 
+/// One series per selected queue whose ages are known.
+pub const AGE_METRICS: &[Column<QueueSample, u64>] = &[
+    (
+        queue_family(
+            "bellwether_queue_oldest_message_age_seconds",
+            Kind::Gauge,
+            "Time since the oldest ready, delayed or unsettled message arrived; 0 if there is none.",
+        ),
+        |queue| queue.ages.map_or(0, |ages| ages.oldest.as_secs()),
+    ),
+    (
+        queue_family(
+            "bellwether_queue_oldest_message_is_dead_letter",
+            Kind::Gauge,
+            "1 if that message has an x-death header, as in a dead-letter queue.",
+        ),
+        |queue| queue.ages.map_or(0, |ages| ages.oldest_is_dead_letter.into()),
+    ),
+    (
+        queue_family(
+            "bellwether_queue_longest_hold_seconds",
+            Kind::Gauge,
+            "The longest time that a consumer has held a message that is still unsettled.",
+        ),
+        |queue| queue.ages.map_or(0, |ages| ages.longest_hold.as_secs()),
+    ),
+];
+
 /// One series per selected stream.
 pub const STREAM_METRICS: &[Column<QueueSample, u64>] = &[
     (
@@ -553,6 +592,8 @@ mod tests {
             is_paused: false,
             stream_bytes: None,
             deduplication: None,
+            id: QueueId(uuid::Uuid::from_u128(1)),
+            ages: None,
         }
     }
 

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use super::queues::{
-    CURSOR_METRICS, DEDUPLICATION_METRICS, FOLLOWER_METRICS, QUEUE_METRICS, STREAM_METRICS,
-    TOTAL_METRICS,
+    AGE_METRICS, CURSOR_METRICS, DEDUPLICATION_METRICS, FOLLOWER_METRICS, QUEUE_METRICS,
+    STREAM_METRICS, TOTAL_METRICS,
 };
 use super::{Metric, Metrics, links, memory, partitions, process, topics};
 
@@ -117,6 +117,12 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
              broker leads and resumes when the leadership returns, so `sum without (instance) (rate(…))` gives the\n\
              queue's rate.",
             column_families(QUEUE_METRICS),
+        ),
+        (
+            "Message ages",
+            "Reported for those queues, except streams. A scrape leaves out a queue whose oldest message it could\n\
+             not read within 200 ms. A change of leader restarts the hold times.",
+            column_families(AGE_METRICS),
         ),
         (
             "Deduplication",

@@ -41,11 +41,14 @@ impl Consumers {
         if terms.chooses() {
             log.machine_mut().exclude_from_dispatch(key.0);
         }
-        let mut consumer = Consumer::new(Arc::clone(&attach.sink), attach.prefetch_bytes);
+        let mut consumer = Consumer::new(key, Arc::clone(&attach.sink), attach.prefetch_bytes);
         let attached = grant_claim(log, ctx, attach, &mut consumer).inspect_err(|_| {
             // The consumer holds nothing yet, so there is nothing to requeue.
             let _nothing = log.machine_mut().detach(key.0, 0);
         })?;
+        for run in &attached.held {
+            consumer.hold_times.note(log.machine(), *run, log.led_for_ms(ctx.now));
+        }
         if terms.ack_timeout_ms > 0 {
             log.machine_mut().set_ack_timeout(key.0, terms.ack_timeout_ms.into());
             ack_timeout::start_timers(log, ctx.now, key, attached.held.iter().copied());

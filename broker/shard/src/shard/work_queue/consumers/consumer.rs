@@ -6,14 +6,14 @@ use bellwether_log::Batch;
 use bellwether_protocol::client::DeliveredRun;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange};
-use bellwether_queue::ClockOffsets;
+use bellwether_queue::{ClockOffsets, HoldTimes};
 
 use super::pull::Pulls;
 use super::revocations::Revocations;
 use crate::shard::batch_slicer::{BatchSlicer, split_by_key};
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
-use crate::shard::input::{ConsumerSink, ReadPermit};
+use crate::shard::input::{ConsumerKey, ConsumerSink, ReadPermit};
 use crate::shard::relayed::Relayed;
 use crate::shard::work_queue::expiry::subtract_ranges;
 
@@ -54,10 +54,11 @@ pub(super) struct Consumer {
     pub pulls: Option<Pulls>,
     pub revocations: Revocations,
     pub relayed: Option<Relayed>,
+    pub hold_times: HoldTimes,
 }
 
 impl Consumer {
-    pub fn new(sink: Arc<dyn ConsumerSink>, prefetch_bytes: u64) -> Consumer {
+    pub fn new(key: ConsumerKey, sink: Arc<dyn ConsumerSink>, prefetch_bytes: u64) -> Consumer {
         Consumer {
             sink,
             outbox_full: false,
@@ -72,6 +73,7 @@ impl Consumer {
             pulls: None,
             revocations: Revocations::default(),
             relayed: None,
+            hold_times: HoldTimes::new(key.0),
         }
     }
 

@@ -40,6 +40,7 @@ impl Consumers {
             return Ok(());
         }
         let mut effects = Vec::new();
+        let now_ms = log.led_for_ms(ctx.now);
         while log.machine().wants_dispatch() {
             log.machine_mut().dispatch(&mut effects);
             if effects.is_empty() {
@@ -53,6 +54,7 @@ impl Consumers {
                 let key = ConsumerKey(consumer);
                 let Some(consumer) = self.attached.get_mut(&key) else { continue };
                 consumer.pending.push_back(Delivery { range: run, redelivered, returns });
+                consumer.hold_times.note(log.machine(), run, now_ms);
                 if consumer.pulls.is_some() {
                     self.pulling.insert(key);
                 }

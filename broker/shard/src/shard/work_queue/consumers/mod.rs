@@ -6,6 +6,7 @@ mod claim;
 mod consumer;
 mod deliver;
 mod drain;
+mod holds;
 mod links;
 mod pull;
 mod release;
@@ -249,7 +250,7 @@ impl Consumers {
         key: ConsumerKey,
         sink: std::sync::Arc<dyn crate::shard::input::ConsumerSink>,
     ) {
-        self.attached.insert(key, Consumer::new(sink, 0));
+        self.attached.insert(key, Consumer::new(key, sink, 0));
     }
 
     #[cfg(test)]

@@ -105,7 +105,7 @@ impl Consumers {
     }
 
     pub fn take_by_offset(
-        &self,
+        &mut self,
         log: &mut ReplicatedLog,
         ctx: &ShardContext,
         request: ConsumerTake,
@@ -126,6 +126,11 @@ impl Consumers {
                 true => Ok(ready),
                 false => log.machine_mut().acquire(key.0, &ready),
             });
+        if let (Some(consumer), Ok(runs)) = (self.attached.get_mut(&key), &taken) {
+            for run in runs {
+                consumer.hold_times.note(log.machine(), *run, log.led_for_ms(ctx.now));
+            }
+        }
         ack_timeout::start_timers(log, ctx.now, key, taken.iter().flatten().copied());
         send_reply(reply, taken.map(|held| (log.term().epoch(), held)));
     }

@@ -8,9 +8,9 @@ use std::time::Instant;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::Batch;
-use bellwether_protocol::client::Lifetime;
+use bellwether_protocol::client::{HeldRun, Lifetime};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::Epoch;
+use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::QueueName;
 
 use super::attach::{AttachHandler, HeldAttaches};
@@ -342,6 +342,14 @@ impl Service for WorkQueue {
 
     fn blocked_targets(&self, log: &ReplicatedLog, now: Instant) -> Vec<BlockedTarget> {
         self.dead_letters.blocked_targets(log, now)
+    }
+
+    fn held_runs(&self, log: &ReplicatedLog, now: Instant, within: OffsetRange) -> Vec<HeldRun> {
+        self.consumers.held_runs(log, now, within)
+    }
+
+    fn longest_hold(&self, log: &ReplicatedLog, now: Instant) -> Option<(Offset, u64)> {
+        self.consumers.longest_hold(log, now)
     }
 
     fn consumer_samples(&self, log: &ReplicatedLog) -> Vec<ConsumerSample> {
