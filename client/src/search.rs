@@ -28,6 +28,11 @@ pub struct MessageFilter {
     pub headers: Vec<(String, String)>,
     /// The body contains these bytes.
     pub body: Option<Bytes>,
+    /// The [failure reason](BrowsedMessage::failure_reason) equals this. An empty text matches the
+    /// messages that have none.
+    pub failure_reason: Option<String>,
+    /// The failure reason contains this.
+    pub failure_contains: Option<String>,
     /// The message is at one of these offsets. A search skips the pages between them.
     pub offsets: Option<BTreeSet<u64>>,
 }
@@ -189,6 +194,13 @@ impl MessageFilter {
             && self.body.as_deref().is_none_or(contains)
             && self.message_id.as_deref().is_none_or(has_id)
             && (self.headers.is_empty() || self.matches_headers(message))
+            && self.matches_failure(message)
+    }
+
+    fn matches_failure(&self, message: &BrowsedMessage) -> bool {
+        let reason = || message.failure_reason().unwrap_or_default();
+        self.failure_reason.as_ref().is_none_or(|whole| *whole == reason())
+            && self.failure_contains.as_deref().is_none_or(|part| reason().contains(part))
     }
 
     fn matches_headers(&self, message: &BrowsedMessage) -> bool {

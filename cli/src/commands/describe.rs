@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_amqp::options::key;
+use bellwether_amqp::options::{OVERRIDDEN_PREFIX, key};
 use bellwether_client::admin::{Placement, PlacementChange, TaintNote};
 use bellwether_client::stats::{DeduplicationStats, QueueStats};
 use bellwether_client::{
@@ -328,7 +328,10 @@ fn add_placement_rows(rows: &mut Table, placement: &Placement, stats: &Stats) {
 fn add_option_rows(rows: &mut Table, queue: &QueueSummary, stats: &Stats) {
     let effective = effective_options(stats);
     if let Some(policy) = &queue.policy {
-        rows.add_row(["policy", &format!("{policy} (included in the values below)")]);
+        let mut ignored = stats.iter().flat_map(|stats| &stats.ignored);
+        let is_partial = ignored.any(|one| one.name.starts_with(OVERRIDDEN_PREFIX));
+        let except = if is_partial { ", except for its ignored keys" } else { "" };
+        rows.add_row(["policy", &format!("{policy} (included in the values below{except})")]);
     }
     if let Some(policy) = operator_policy(stats) {
         rows.add_row(["operator policy", &format!("{policy} (included in the values below)")]);

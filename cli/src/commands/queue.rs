@@ -17,8 +17,9 @@ use super::groups::{self, GroupsArgs};
 use super::limits::{LimitArgs, retries_json};
 use super::moving::{self, MoveArgs, RedriveArgs};
 use super::queue_actions::{self, Action, QueueNames};
+use super::queue_update::{self, UpdateArgs};
 use super::scheduled::{self, Change, Holder, SelectionArgs};
-use super::search::{self, SearchArgs, export, remove};
+use super::search::{self, SearchArgs, export, failures, remove};
 use super::stats::queues;
 use super::stream::partitioned::{self, NAME_A_PARTITION};
 use super::table::{listed, print_json, print_line, print_warning};
@@ -38,6 +39,8 @@ pub struct QueueArgs {
 enum QueueCommand {
     /// Declare a queue; also succeeds if it already exists with the same options
     Declare(DeclareArgs),
+    /// Change a queue's limits, TTLs, dead letters, retry delays or deduplication window in place
+    Update(UpdateArgs),
     /// Delete a queue, its messages and its bindings
     Delete {
         #[command(flatten)]
@@ -55,6 +58,8 @@ enum QueueCommand {
     Browse(BrowseArgs),
     /// Find messages by id, header, routing key or body text, without consuming them
     Search(SearchArgs),
+    /// Count a queue's messages by their failure reasons, without consuming them
+    Failures(failures::FailuresArgs),
     /// Save matching messages to a file that `publish --from-export` can send again
     Export(export::ExportArgs),
     /// Preview or remove matching messages; unacknowledged messages stay
@@ -199,6 +204,7 @@ pub async fn run(args: QueueArgs) -> Result<(), Failure> {
     let json = args.client.json;
     match args.command {
         QueueCommand::Declare(declare) => self::declare(&client, declare, json).await,
+        QueueCommand::Update(args) => Box::pin(queue_update::run(&client, &args, json)).await,
         QueueCommand::Delete { queues, if_unused, if_empty } => {
             queue_actions::run(&client, Action::Delete { if_unused, if_empty }, queues, json).await
         }
@@ -214,6 +220,7 @@ pub async fn run(args: QueueArgs) -> Result<(), Failure> {
             .await
         }
         QueueCommand::Search(args) => Box::pin(search::run(&client, &args, json)).await,
+        QueueCommand::Failures(args) => Box::pin(failures::run(&client, &args, json)).await,
         QueueCommand::Export(args) => Box::pin(export::run(&client, &args, json)).await,
         QueueCommand::Remove(args) => Box::pin(remove::run(&client, &args, json)).await,
         QueueCommand::Pause(queues) => {

@@ -52,6 +52,7 @@ enum Change<'a> {
     StopsMatching,
     GivesWayTo(&'a str),
     SkipsForKey(&'static str),
+    IgnoresKey { key: String, reason: String },
 }
 
 /// A change of one policy.
@@ -96,9 +97,19 @@ impl Edit<'_> {
         let mut preview = Preview::default();
         let mut changes: BTreeMap<Change<'_>, Vec<String>> = BTreeMap::new();
         for queue in &situation.queues {
-            let change = self.change_of(&|rule| rule.matches(queue.into()), &mut preview);
+            let matches = |rule: &Rule| rule.matches(queue.into());
+            let change = self.change_of(&matches, &mut preview);
+            let gets_it = winner(&self.after, self.rule.is_operators, matches)
+                .is_some_and(|rule| rule.replaces(self.rule));
+            let ignored = match gets_it {
+                true => self.rule.keys_without_effect(queue.into(), &self.after),
+                false => Vec::new(),
+            };
+            let ignored = ignored
+                .into_iter()
+                .map(|it| Change::IgnoresKey { key: it.name, reason: it.reason });
             let skip = self.rule.unsupported_key(queue.into()).filter(|_| !self.is_deletion);
-            for change in change.into_iter().chain(skip.map(Change::SkipsForKey)) {
+            for change in change.into_iter().chain(skip.map(Change::SkipsForKey)).chain(ignored) {
                 changes.entry(change).or_default().push(format!("queue {}", queue.summary.name));
             }
         }
@@ -160,6 +171,9 @@ impl Edit<'_> {
                  {noun} applies to a name: the one with the highest priority, and then the first \
                  by name"
             ),
+            Change::IgnoresKey { key, reason } => {
+                format!("{key} of {noun} {own} has no effect on {names}: {reason}")
+            }
             Change::StopsMatching => format!("{noun} {own} stops applying to {names}"),
             Change::GivesWayTo(hidden) => {
                 format!("{noun} {own} stops applying to {names}, where {noun} {hidden} takes over")

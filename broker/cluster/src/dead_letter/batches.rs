@@ -70,7 +70,7 @@ fn build_part(
         let addressed = match letter.why {
             RemovalReason::Moved => {
                 let queue = transfer.route_of(letter).first().and_then(|queue| target_of(*queue));
-                restore_addresses(&dead, queue.as_ref())
+                restore_addresses(&source.name, &dead, queue.as_ref())
             }
             _ if source.is_delay_queue => {
                 let messages = with_ended_delays(source, &dead);

@@ -1,7 +1,9 @@
 //! Addresses of moved messages. A moved message is sent unchanged, except that one returning to a
 //! queue it was dead-lettered from gets its original exchange and routing key back. Consumers then
-//! see what they saw the first time. A wait queue needs the original TTL too.
+//! see what they saw the first time. A wait queue needs the original TTL too. The returning message
+//! also loses its failure reason, which would otherwise seem to explain its next failure.
 
+use bellwether_protocol::client::FAILURE_HEADER;
 use bellwether_protocol::message::{MessageBlock, TTL_MS_MAX};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 use bellwether_shard::shard::dead_letter_port::DeadMessages;
@@ -20,6 +22,7 @@ pub(super) type AddressedMessages = (ExchangeName, RoutingKey, MessageBlock);
 
 /// Splits the messages, in order, by the address that they will have in `queue`.
 pub(super) fn restore_addresses(
+    source: &QueueName,
     dead: &DeadMessages,
     queue: Option<&MoveTarget>,
 ) -> Vec<AddressedMessages> {
@@ -31,15 +34,22 @@ pub(super) fn restore_addresses(
     let mut block = MessageBlock::builder();
     let mut counts = Vec::new();
     for (message, mut properties) in dead.messages.iter().zip(dead.messages.properties()) {
-        let decoded = headers(&message);
+        let mut decoded = headers(&message);
         if queue.has_dead_letter_exchange && properties.ttl_ms.is_none() {
             properties.ttl_ms = waiting_time_ms(&decoded, dead.from_dead_lettering, name)
                 .map(|ms| ms.clamp(1, TTL_MS_MAX));
         }
-        block.push_with_properties(message.headers.as_deref(), &message.body, properties);
         // A dead letter that was saved and published again comes from a client.
         let is_returning = dead.from_dead_lettering || last_died_in(&decoded, name);
         let original = original_address(&decoded, name).filter(|_| is_returning);
+        // A kept message returns from its own queue, and has no history.
+        let is_redriven = original.is_some() || *source == queue.name;
+        let loses_reason = is_redriven && decoded.0.remove(FAILURE_HEADER).is_some();
+        let encoded = match loses_reason.then(|| decoded.encode()) {
+            Some(Ok(rest)) => (!decoded.0.is_empty()).then_some(rest),
+            Some(Err(_)) | None => message.headers.clone(),
+        };
+        block.push_with_properties(encoded.as_deref(), &message.body, properties);
         let address = original.unwrap_or_else(|| own.clone());
         match counts.last_mut() {
             Some((count, same)) if *same == address => *count += 1,

@@ -3,7 +3,8 @@
 use bellwether_amqp::ARGUMENTS_JSON_BYTES_MAX;
 use bellwether_cluster::auth::Rights;
 use bellwether_cluster::metadata::{
-    Catalog, is_same_deduplication, is_same_grouped_queue, is_same_stream,
+    Catalog, as_redeclared, is_same_deduplication, is_same_grouped_queue, is_same_stream,
+    refused_declaration,
 };
 use bellwether_coordinator::records;
 use bellwether_frontends_common::topology::{NewQueue, Topology};
@@ -45,11 +46,15 @@ pub(super) async fn execute(
                 is_server_named: false,
             };
             let (found, created) = topology.create_queue(host, new).await?;
+            let found = as_redeclared(&found, &options, Some(&wanted.arguments));
             let is_same = is_same_stream(&found, &options, &wanted)
                 .or_else(|| is_same_grouped_queue(&found, &options, &wanted))
                 .map(|is_same| is_same && is_same_deduplication(&found, &wanted));
-            let is_same = created || is_same.unwrap_or(found.amqp == Some(wanted));
-            (format!("queue {queue}"), is_same && found.owner.is_none())
+            let is_same = created || is_same.unwrap_or(found.amqp.as_ref() == Some(&wanted));
+            return match is_same && found.owner.is_none() {
+                true => Ok(Response::Done),
+                false => Err(refused_declaration(&found, &options, &wanted)),
+            };
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
             let wanted = to_record(&declaration)?;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bellwether_admission::Admission;
+use bellwether_cluster::metadata::refused_options;
 use bellwether_frontends_common::topology::NewQueue;
 use bellwether_protocol::client::{QueueOptions, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -97,17 +98,14 @@ impl EphemeralQueues {
             return Ok((definition.queue, true));
         }
         let owned = self.admission.owned_queues();
-        let (code, problem) = match owned.get(&definition.queue) {
-            Some(declared) if *declared.options == options => return Ok((definition.queue, false)),
-            Some(_) => {
-                (ErrorCode::OptionsDiffer, "was declared with other options; delete it first")
+        match owned.get(&definition.queue) {
+            Some(declared) if *declared.options == options => Ok((definition.queue, false)),
+            Some(declared) => Err(refused_options(name, &declared.options, &options)),
+            None => {
+                let problem = "exists and does not belong to this connection; choose another name";
+                Err(ErrorBody::not_done(ErrorCode::NotAllowed, format!("queue {name} {problem}")))
             }
-            None => (
-                ErrorCode::NotAllowed,
-                "exists and does not belong to this connection; choose another name",
-            ),
-        };
-        Err(ErrorBody::not_done(code, format!("queue {name} {problem}")))
+        }
     }
 }
 

@@ -1,8 +1,10 @@
 //! A queue's effective definition: its stored definition and its policy go through the option
 //! resolver, and the result comes back in the form that the shards use.
 
+pub use bellwether_amqp::options::DEFAULT_EXPIRES_ARGUMENT;
 use bellwether_amqp::options::{
-    PolicySettings, QueueType, Settings, cap, default_delivery_limit, key, resolve,
+    OVERRIDDEN_PREFIX, PolicySettings, QueueType, Settings, cap, default_delivery_limit, key,
+    overridden_keys, resolve,
 };
 use bellwether_coordinator::records::{OperatorCap, QueueBehavior, QueueDefinition};
 use bellwether_protocol::client::{
@@ -15,9 +17,6 @@ use bellwether_protocol::topic_log::is_topic_log;
 
 /// The argument of a delay queue that holds [`Deduplication::generation`].
 pub(crate) const GENERATION_ARGUMENT: &str = "x-bellwether-generation";
-
-/// The argument of a queue whose `x-expires` is the broker's default, which a policy may also raise.
-pub const DEFAULT_EXPIRES_ARGUMENT: &str = "x-bellwether-default-expires";
 
 const OF_EARLIER_RELEASE: &str = "an earlier release declared the queue; to deduplicate, set a \
     policy, or delete the queue and declare it again";
@@ -74,6 +73,9 @@ impl Effective {
             for key in [key::RETRY_TYPE, key::RETRY_MIN, key::RETRY_MAX] {
                 settings.disable(key, "the queue was declared with retry delays");
             }
+        }
+        for one in overridden_keys(&options, &own, policy, &settings) {
+            settings.ignore(format!("{OVERRIDDEN_PREFIX}{}", one.name), one.reason);
         }
         // A single active consumer needs ordered delivery, which delayed retries would break.
         let given = policy_retries.filter(|_| !declared.single_active_consumer);

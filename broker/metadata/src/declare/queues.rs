@@ -19,6 +19,7 @@ use uuid::Uuid;
 
 use super::ephemeral::held_exclusively;
 use super::placement::{Plan, min_isr};
+use super::update::as_redeclared;
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
 use super::{Declarations, auto_delete, queue_limits};
@@ -215,12 +216,7 @@ impl Existing {
     ) -> Result<Option<Response>, ErrorBody> {
         let differences = differences(&self.definition, options);
         if !differences.is_empty() {
-            let text = format!(
-                "queue {} exists with other options: {}; declare it with the same options, or delete it first",
-                self.definition.name,
-                differences.join("; ")
-            );
-            return Err(ErrorBody::not_done(ErrorCode::OptionsDiffer, text));
+            return Err(super::refusal::refusal(&self.definition.name, &differences));
         }
         if !declarations.record_redeclare(&self.definition, self.version, deadline).await? {
             return Ok(None);
@@ -245,6 +241,7 @@ impl Existing {
 
 /// Describes how a queue differs from the requested options.
 fn differences(definition: &QueueDefinition, options: &QueueOptions) -> Vec<String> {
+    let definition = as_redeclared(definition, options, None);
     let mut differences = Vec::new();
     let mut differ = |what: &str, is: u8, asked: u8| {
         if is != asked {

@@ -23,6 +23,15 @@ pub struct FilterArgs {
     // An unset shell variable must not select every message.
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     body: Option<String>,
+    /// Only messages with exactly this failure reason
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    failure_reason: Option<String>,
+    /// Only messages whose failure reason contains this text, in the same case
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    failure_contains: Option<String>,
+    /// Only messages without a failure reason
+    #[arg(long, conflicts_with_all = ["failure_reason", "failure_contains"])]
+    no_failure_reason: bool,
     /// Only the messages that a search has listed at these offsets, such as 17,42
     #[arg(long = "offset", value_name = "OFFSETS", value_delimiter = ',', requires = "basis")]
     offsets: Vec<u64>,
@@ -63,6 +72,9 @@ impl FilterArgs {
         filter.routing_key.clone_from(&self.key);
         filter.headers.clone_from(&self.headers);
         filter.body = self.body.clone().map(Into::into);
+        filter.failure_reason =
+            self.no_failure_reason.then(String::new).or(self.failure_reason.clone());
+        filter.failure_contains.clone_from(&self.failure_contains);
         let Some(basis) = self.basis else { return Ok(client.search(queue, filter)?) };
         filter.offsets = Some(self.offsets.iter().copied().collect());
         Ok(with_basis(client.search(queue, filter)?, basis))

@@ -3,12 +3,15 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use bellwether_amqp::options::{PolicySettings, integer, key, read_operator_definition};
+use bellwether_amqp::options::{
+    DEFAULT_EXPIRES_ARGUMENT, Ignored, PolicySettings, cap, integer, key, overridden_keys,
+    read_operator_definition, resolve,
+};
 use bellwether_client::admin::{ApplyTo, PolicyDetails};
 use bellwether_coordinator::users::Pattern;
 use serde_json::Value;
 
-use super::DeclaredQueue;
+use super::{DeclaredQueue, winner};
 use crate::{Invalid, pattern, policy};
 
 /// A policy or an operator policy, as far as it decides where it applies.
@@ -90,6 +93,34 @@ impl Rule {
     /// A key that makes it skip a queue which it would otherwise match.
     pub fn unsupported_key(&self, queue: DeclaredQueue<'_>) -> Option<&'static str> {
         self.settings.foreign_key(queue.kind()).filter(|_| self.selects(queue))
+    }
+
+    /// The keys that have no effect on a queue which gets this policy. `rules` has the operator
+    /// policies. Their own keys are caps, which are not meant to change every queue.
+    pub fn keys_without_effect(&self, queue: DeclaredQueue<'_>, rules: &[Rule]) -> Vec<Ignored> {
+        if self.is_operators {
+            return Vec::new();
+        }
+        let (kind, mut declared) = (queue.kind(), queue.settings());
+        let arguments: Value =
+            queue.amqp.and_then(|it| it.arguments.parse().ok()).unwrap_or_default();
+        if arguments.get(DEFAULT_EXPIRES_ARGUMENT).is_some() {
+            declared.set(key::EXPIRES, Value::Null);
+        }
+        let mut effective = resolve(kind, &declared, &self.settings);
+        effective.disable_incomplete_deduplication(kind);
+        if let Some(operator_policy) = winner(rules, true, |rule| rule.matches(queue)) {
+            cap(kind, &declared, &operator_policy.settings, &mut effective);
+        }
+        if queue.options.limits.retries.is_some() {
+            for key in [key::RETRY_TYPE, key::RETRY_MIN, key::RETRY_MAX] {
+                effective.disable(key, "the queue was declared with retry delays");
+            }
+        }
+        let mut found = overridden_keys(queue.options, &declared, &self.settings, &effective);
+        let is_own = |one: &Ignored| self.settings.settings.has(&one.name);
+        found.extend(effective.ignored.into_iter().filter(is_own));
+        found
     }
 
     fn selects(&self, queue: DeclaredQueue<'_>) -> bool {

@@ -31,6 +31,9 @@ struct Order {
     destination: Option<String>,
     /// For a redrive.
     reason: Option<String>,
+    /// As in a search.
+    failure_reason: Option<String>,
+    failure_contains: Option<String>,
     /// For a redrive: return the kept messages even to a dead-letter queue.
     #[serde(default)]
     kept: bool,
@@ -47,6 +50,13 @@ struct Order {
 }
 
 impl Order {
+    fn filter(&self) -> MessageFilter {
+        let mut filter = MessageFilter::default();
+        filter.failure_reason.clone_from(&self.failure_reason);
+        filter.failure_contains.clone_from(&self.failure_contains);
+        filter
+    }
+
     /// The chosen messages, if the order names any.
     fn choice(&self) -> Result<Option<Choice>, ApiError> {
         let has_range = self.from > 0 || self.until.is_some();
@@ -99,6 +109,7 @@ pub(super) fn routes() -> Vec<Route> {
             .body(
                 json!({
                     "destination": "orders", "max": 10, "from": 0, "until": 5000,
+                    "failure_reason": "the carrier is down", "failure_contains": "carrier",
                     "basis": BASIS_EXAMPLE, "offsets": [7], "displace": false,
                 }),
                 &["destination"],
@@ -108,6 +119,7 @@ pub(super) fn routes() -> Vec<Route> {
             .body(
                 json!({
                     "reason": "rejected", "kept": false, "max": 10, "from": 0, "until": 5000,
+                    "failure_reason": "the carrier is down", "failure_contains": "carrier",
                     "basis": BASIS_EXAMPLE, "offsets": [7], "displace": false,
                 }),
                 &[],
@@ -147,7 +159,8 @@ async fn redrive(caller: Caller, path: Segments, body: Fields) -> Result<Json<Re
     };
     // A range names chosen messages, or continues a request that has taken the kept ones.
     let is_whole_queue = order.from == 0 && order.until.is_none() && order.offsets.is_none();
-    let with_kept = reason.is_none() && is_whole_queue;
+    let is_filtered = reason.is_some() || order.filter() != MessageFilter::default();
+    let with_kept = !is_filtered && is_whole_queue;
     let kept = match (with_kept, order.kept) {
         (true, true) => KeptChoice::Return,
         (true, false) => KeptChoice::ReturnUnlessGivenUp,
@@ -164,6 +177,8 @@ async fn run(
     kept: KeptChoice,
     destination: impl Fn(&BrowsedMessage) -> Option<QueueName>,
 ) -> Result<Json<Report>, ApiError> {
+    let filter = order.filter();
+    let destination = |one: &BrowsedMessage| destination(one).filter(|_| filter.matches(one));
     let choice = order.choice()?;
     if let Some(Choice { basis, .. }) = &choice {
         // Refuses an outdated basis before any message has moved.

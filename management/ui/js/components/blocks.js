@@ -14,7 +14,14 @@ import { prose } from "./text.js";
  */
 
 /** The parameters of a search in a queue's messages, cleared. */
-export const NO_MESSAGE_SEARCH = { body: null, message_id: null, routing_key: null, header: null };
+export const NO_MESSAGE_SEARCH = {
+  body: null,
+  message_id: null,
+  routing_key: null,
+  header: null,
+  failure_contains: null,
+  failure_reason: null,
+};
 
 /**
  * @param {Child} title

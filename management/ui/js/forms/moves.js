@@ -3,7 +3,7 @@
 import { notice } from "../components/blocks.js";
 import { openDialog } from "../components/dialog.js";
 import { checkbox, fields, read, selectField, textField } from "../components/fields.js";
-import { previewList } from "../components/message.js";
+import { failureReason, previewList } from "../components/message.js";
 import { name } from "../components/text.js";
 import { api, send } from "../core/api.js";
 import { h } from "../core/dom.js";
@@ -14,7 +14,7 @@ import { nameField } from "./suggestions.js";
 
 /**
  * @import { Submission } from "../components/dialog.js"
- * @import { Chosen, MoveReport, Queue } from "../types.js"
+ * @import { Chosen, FailureGroup, MoveReport, Queue } from "../types.js"
  */
 
 /** @type {[string, string][]} */
@@ -85,7 +85,12 @@ export function openRedrive(queue, chosen) {
     body: () => [
       h("p", null, explanation),
       chosen && previewList(chosen.messages),
-      !chosen && fields(selectField("Reason", "reason", REASONS), maxField()),
+      !chosen &&
+        fields(
+          selectField("Reason", "reason", REASONS),
+          textField("Failure reason contains", "failure_part"),
+          maxField(),
+        ),
       !chosen &&
         queue.kept &&
         checkbox("Return the kept messages even to a dead-letter queue", "kept", false),
@@ -95,8 +100,38 @@ export function openRedrive(queue, chosen) {
     action: "Redrive",
     submit: (submission) => {
       const { form } = submission;
-      return move.run({ reason: read(form, "reason") || null, kept: form.has("kept") }, submission);
+      const order = {
+        reason: read(form, "reason") || null,
+        // A broker of the previous release refuses a field that it does not know.
+        failure_contains: read(form, "failure_part") || undefined,
+        kept: form.has("kept"),
+      };
+      return move.run(order, submission);
     },
+  });
+}
+
+/**
+ * @param {Queue} queue
+ * @param {FailureGroup} group
+ */
+export function openRedriveGroup(queue, { failure_reason: reason }) {
+  const move = new Move(queue, "redrive", {});
+  openDialog({
+    title: ["Redrive dead letters from ", name(queue.name)],
+    body: () => [
+      h(
+        "p",
+        null,
+        "Each ready dead letter with this failure reason leaves this queue and returns to the queue that last dead-lettered it:",
+      ),
+      h("p.body", null, failureReason(reason)),
+      fields(maxField()),
+      displaceField(),
+      move.progress(),
+    ],
+    action: "Redrive",
+    submit: (submission) => move.run({ failure_reason: reason ?? "" }, submission),
   });
 }
 

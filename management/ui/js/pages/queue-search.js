@@ -4,6 +4,7 @@
 import { button, NO_MESSAGE_SEARCH } from "../components/blocks.js";
 import { errorNotice } from "../components/dialog.js";
 import { read, textField } from "../components/fields.js";
+import { failureReason } from "../components/message.js";
 import { api, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, counted, isJson } from "../core/format.js";
@@ -45,6 +46,12 @@ export function searchForm(repeat) {
     input("Message id", "message_id"),
     input("Routing key", "routing_key"),
     input("Header", "header", pair),
+    input("Failure reason contains", "failure_contains"),
+    h("input", {
+      type: "hidden",
+      name: "failure_reason",
+      value: parameter("failure_reason") ?? "",
+    }),
     h(
       "div.row",
       null,
@@ -58,11 +65,14 @@ export function searchForm(repeat) {
 export function currentFilter() {
   /** @type {Record<string, unknown>} */
   const filter = {};
-  for (const key of ["body", "message_id", "routing_key"]) {
+  for (const key of ["body", "message_id", "routing_key", "failure_contains"]) {
     if (parameter(key)) filter[key] = parameter(key);
   }
   const [header, ...value] = (parameter("header") ?? "").split("=");
   if (header) filter.headers = { [header.trim()]: unquoted(value.join("=").trim()) };
+  // It is quoted, because the empty text stands for the messages without a reason.
+  const reason = parameter("failure_reason");
+  if (reason) filter.failure_reason = unquoted(reason);
   return Object.keys(filter).length > 0 ? filter : null;
 }
 
@@ -92,7 +102,7 @@ export class MessageSearch {
 
   /**
    * @param {Named} queue
-   * @param {object} filter
+   * @param {Record<string, unknown>} filter
    */
   constructor({ vhost, name }, filter) {
     this.#path = api("bellwether", "queues", vhost, name, "search");
@@ -138,6 +148,7 @@ export class MessageSearch {
     const scope = isOver
       ? count(this.#scanned)
       : `the first ${count(this.#scanned)} of ${count(total)}`;
+    const reason = this.#filter.failure_reason;
     const toggle = () => {
       if (this.#running) this.stop();
       else this.run();
@@ -155,6 +166,7 @@ export class MessageSearch {
         !isOver && !isFull && button(this.#running ? "Stop" : "Continue", toggle, "small"),
         !isOver && isFull && "The page holds no more. Narrow the search, or use the command line.",
       ),
+      typeof reason === "string" && h("div", null, "Failure reason: ", failureReason(reason)),
       this.#error !== null && errorNotice(this.#error),
     );
   }

@@ -1,6 +1,8 @@
 //! The queue settings of a policy, and the queue types to which it applies.
 
-use bellwether_protocol::client::{ApplyTo, Overflow, PolicyDetails, PolicyOptions, QueueLimits};
+use bellwether_protocol::client::{
+    ApplyTo, Overflow, PolicyDetails, PolicyOptions, QueueLimits, RetryDelays,
+};
 use serde_json::{Map, Value};
 
 use super::{QueueType, Settings, Spec, UPSTREAM_KEYS, key};
@@ -15,6 +17,8 @@ pub struct PolicySettings {
     pub settings: Settings,
     /// It was set with the native protocol, so it applies to every type of work queue.
     pub(super) is_native: bool,
+    /// The native retry delays, which have no key.
+    pub(super) retries: Option<RetryDelays>,
     /// The options that its definition names, including those without effect.
     named: Vec<&'static Spec>,
 }
@@ -44,7 +48,8 @@ impl PolicySettings {
         original.filter(|original| original.stored_options() == stored).unwrap_or_else(|| {
             let settings =
                 Settings::of_native(stored.limits, &stored.dead_letters, stored.expires_ms);
-            PolicySettings { settings, is_native: true, named: Vec::new() }
+            let retries = stored.limits.retries;
+            PolicySettings { settings, is_native: true, retries, named: Vec::new() }
         })
     }
 
@@ -52,7 +57,8 @@ impl PolicySettings {
     #[must_use]
     pub fn of_definition(definition: &Map<String, Value>) -> PolicySettings {
         let named = definition.keys().filter_map(|key| Spec::of_policy_key(key)).collect();
-        PolicySettings { settings: Settings::of_definition(definition), is_native: false, named }
+        let settings = Settings::of_definition(definition);
+        PolicySettings { settings, is_native: false, retries: None, named }
     }
 
     /// Whether the policy can apply to such a queue. A native one cannot apply to a stream, because

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bellwether_admission::Admission;
 use bellwether_cluster::metadata::{
-    Catalog, Declarations, Unless, is_same_deduplication, is_same_stream,
+    Catalog, Declarations, Unless, is_same_deduplication, is_same_stream, refused_declaration,
 };
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::{Binding, ExchangeKind, QueueOptions, Request};
@@ -320,9 +320,7 @@ impl PartitionedDeclaration {
         {
             return Ok(());
         }
-        let text =
-            format!("queue {} exists but was declared differently; delete it first", found.name);
-        Err(ErrorBody::not_done(ErrorCode::OptionsDiffer, text))
+        Err(refused_declaration(found, &self.options, &self.declaration))
     }
 }
 
