@@ -187,6 +187,18 @@ operation_error! {
 }
 
 operation_error! {
+    /// Why [`Client::update_queue`](crate::Client::update_queue) failed.
+    UpdateError {
+        /// The queue does not exist. Not done.
+        NoSuchQueue = NoSuchQueue;
+        /// A value is invalid, or conflicts with another option of the queue. Not done.
+        InvalidOption = InvalidOption;
+        /// This kind of queue cannot be updated, or the upgrade is not finalized. Not done.
+        NotAllowed = NotAllowed;
+    }
+}
+
+operation_error! {
     /// Why [`Client::pause`](crate::Client::pause) or [`Client::resume`](crate::Client::resume) failed.
     PauseError {
         /// The queue does not exist. Not done.

@@ -204,6 +204,9 @@ pub struct QueueDefinition {
     /// Its deduplication arguments have an effect. Releases up to 0.1.4 stored and ignored them, and
     /// an upgrade must not start to drop messages.
     pub reads_deduplication: bool,
+    /// For each option that an update has changed, its original and its previous value, by policy
+    /// key. A redeclare may state either. Needs format 14.
+    pub earlier_values: serde_json::Map<String, serde_json::Value>,
     /// The stores that were offline when the queue was declared. Older versions omit this.
     pub absent_stores: Vec<AbsentStore>,
     /// An operator's pin or number of replicas. See [`QueueDefinition::replication`].

@@ -114,6 +114,7 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         }
         Request::DeleteQueue { queue, .. } => event("delete queue", queue.to_string()),
         Request::PurgeQueue { queue } => event("purge queue", queue.to_string()),
+        Request::UpdateQueue { queue, .. } => event("update queue", queue.to_string()),
         Request::PauseQueue { queue, paused: true } => event("pause queue", queue.to_string()),
         Request::PauseQueue { queue, paused: false } => event("resume queue", queue.to_string()),
         Request::Backlog(BacklogRequest::RemoveMessages {

@@ -212,6 +212,7 @@ fn effect(request: &Request) -> Effect<'_> {
         Request::AttachReader(attach) => Effect::UseQueue("consume from", &attach.stream),
         Request::Browse(Browse { queue, .. }) => Effect::UseQueue("browse", queue),
         Request::PurgeQueue { queue } => Effect::UseQueue("purge queue", queue),
+        Request::UpdateQueue { queue, .. } => Effect::UseQueue("update queue", queue),
         Request::PauseQueue { queue, .. } => Effect::UseQueue("pause queue", queue),
         Request::DeleteQueue { queue, .. } => Effect::UseQueue("delete queue", queue),
         Request::Backup(request) => Effect::UseQueue("back up", &request.queue),

@@ -115,12 +115,12 @@ pub(super) fn parse_unsigned<N: std::str::FromStr>(text: &str) -> Result<N, Stri
     text.parse().map_err(|_| format!("expected a non-negative integer below 2^{bits}, such as 20"))
 }
 
-fn factor(text: &str) -> Result<f64, String> {
+pub(super) fn factor(text: &str) -> Result<f64, String> {
     let factor = text.parse().ok().filter(|factor| (1.0..=100.0).contains(factor));
     factor.ok_or_else(|| "expected a number from 1 to 100, such as 1.5".to_owned())
 }
 
-fn part(text: &str) -> Result<f64, String> {
+pub(super) fn part(text: &str) -> Result<f64, String> {
     let part = text.parse().ok().filter(|part| (0.0..=1.0).contains(part));
     part.ok_or_else(|| "expected a number from 0 to 1, such as 0.1".to_owned())
 }

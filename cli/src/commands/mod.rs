@@ -49,6 +49,7 @@ pub mod publish;
 mod publish_target;
 pub mod queue;
 mod queue_actions;
+mod queue_update;
 mod quotas;
 mod rack_warnings;
 mod rebalance;

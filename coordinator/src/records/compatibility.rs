@@ -200,6 +200,17 @@ fn staged_policies_round_trip() {
     }
 }
 
+#[test]
+fn earlier_values_of_an_updated_queue_are_written_back_as_they_were() {
+    let documents = documents(include_str!("../../fixtures/tree-format-14-updated-queue.json"));
+    assert_eq!(documents.len(), 1);
+    for (_, document) in documents {
+        let queue = QueueDefinition::parse(document.to_string().as_bytes()).unwrap();
+        assert_eq!(queue.earlier_values["delivery-limit"], serde_json::json!([null, 3]));
+        assert_eq!(serde_json::from_slice::<Value>(&queue.to_bytes()).unwrap(), document);
+    }
+}
+
 /// Imported users and policies, and added virtual hosts.
 const FORMAT_8_ACCOUNTS: &str = include_str!("../../fixtures/tree-format-8-accounts.json");
 

@@ -86,9 +86,15 @@ impl Snapshot {
             let exchange = Exchange::existing(found.name.clone(), found.options, declaration);
             snapshot.exchanges.insert(found.name, exchange);
         }
+        let mut updated = match queues.is_empty() {
+            true => BTreeMap::new(),
+            false => crate::updates::read(client).await?,
+        };
         for (name, options) in queues {
             let declaration = declarations.get(&Destination::Queue(name.clone()));
-            snapshot.queues.insert(name.clone(), Queue::existing(name, options, declaration));
+            let mut queue = Queue::existing(name.clone(), options, declaration);
+            queue.earlier_values = updated.remove(&name).unwrap_or_default();
+            snapshot.queues.insert(name, queue);
         }
         let policies = client.policy_details().await?.into_iter();
         snapshot.policies = policies.map(|found| (found.policy.name.clone(), found)).collect();

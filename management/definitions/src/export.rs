@@ -212,6 +212,7 @@ fn exported_queue(queue: &Queue, host: &VirtualHost, default_type: &str) -> Valu
     if !own.is_empty() {
         row[OWN_ARGUMENTS] = own.into();
     }
+    queue.export_update(&mut row);
     row
 }
 

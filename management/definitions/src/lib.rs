@@ -24,6 +24,7 @@ mod sessions;
 pub mod steps;
 pub mod text;
 pub mod topic;
+pub mod updates;
 pub mod user;
 pub mod vhost;
 pub mod wording;

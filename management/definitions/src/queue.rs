@@ -1,20 +1,27 @@
 //! Queues in RabbitMQ's JSON form. A queue is created as an AMQP client would create it, so an
 //! application's later declare with the same arguments succeeds.
 
-use bellwether_amqp::options::{Kind, Settings, Spec, integer};
+use bellwether_amqp::options::{Kind, RETRIES, Settings, Spec, earlier, integer, retries_json};
 use bellwether_amqp::{arguments_json, queue_options};
 use bellwether_client::admin::AmqpDeclaration;
-use bellwether_client::{Client, DeclareError, QueueName, QueueOptions, VirtualHost};
+use bellwether_client::{Client, DeclareError, QueueName, QueueOptions, QueueUpdate, VirtualHost};
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use serde_json::{Map, Value, json};
 
 use crate::json::{self, Difference, Fields, Invalid, first_difference, table};
 use crate::steps::Operation;
+use crate::updates::EarlierValues;
 
 const TYPE: &str = "x-queue-type";
 
 /// The field of an export with the arguments that RabbitMQ would refuse for the queue's type.
 pub(crate) const OWN_ARGUMENTS: &str = "bellwether_arguments";
+
+/// The field of an export with an updated queue's [`EarlierValues`].
+const EARLIER_VALUES: &str = "bellwether_earlier_values";
+
+/// The field of an export with the retry delays that an update has set. No argument states them.
+const UPDATED_RETRIES: &str = "bellwether_retries";
 
 /// A queue's declaration.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,6 +32,10 @@ pub struct Queue {
     pub arguments: Map<String, Value>,
     /// The declared options, without the effect of a policy.
     pub options: QueueOptions,
+    /// Empty unless the queue was updated. [`Queue::existing`] leaves them to the caller.
+    pub earlier_values: EarlierValues,
+    /// From a file: the value of `retries` for the update that follows the queue's creation.
+    updated_retries: Option<Value>,
 }
 
 impl Queue {
@@ -47,6 +58,9 @@ impl Queue {
             durable: fields.flag("durable")?.unwrap_or(true),
             options: queue_options(name, host, auto_delete, &arguments)?,
             arguments: arguments_json(&arguments)?,
+            earlier_values: earlier::parse(&json!(fields.object(EARLIER_VALUES)?).to_string())
+                .map_err(Invalid)?,
+            updated_retries: body.get(UPDATED_RETRIES).cloned(),
         })
     }
 
@@ -62,7 +76,14 @@ impl Queue {
             Some(declared) => with_unstated_options(&name, declared, &options),
             None => equivalent_arguments(&options),
         };
-        Queue { name, durable: declaration.is_none_or(|found| found.durable), arguments, options }
+        Queue {
+            name,
+            durable: declaration.is_none_or(|found| found.durable),
+            arguments,
+            options,
+            earlier_values: EarlierValues::new(),
+            updated_retries: None,
+        }
     }
 
     /// `classic`, `quorum` or `stream`, as declared. The first two are the same replicated queue.
@@ -74,7 +95,20 @@ impl Queue {
     /// What would make an AMQP declare of this queue fail if `current` exists.
     #[must_use]
     pub fn difference(&self, current: &Queue) -> Option<Difference> {
-        first_difference(&self.compared(), &current.compared())
+        let mut rewound = current.clone();
+        earlier::rewind(&current.earlier_values, &mut rewound.options, &self.options);
+        first_difference(&self.compared(), &rewound.compared())
+    }
+
+    /// Adds what the arguments do not say about an updated queue to its `row` in an export.
+    pub(crate) fn export_update(&self, row: &mut Value) {
+        if !self.earlier_values.is_empty() {
+            row[EARLIER_VALUES] = self.earlier_values.clone().into();
+        }
+        let is_updated = self.earlier_values.contains_key(RETRIES);
+        if let Some(delays) = self.options.limits.retries.filter(|_| is_updated) {
+            row[UPDATED_RETRIES] = retries_json(delays);
+        }
     }
 
     fn compared(&self) -> Map<String, Value> {
@@ -100,7 +134,12 @@ impl Queue {
     /// [`Queue::declare`] as the operation of a step.
     pub(crate) fn operation(&self) -> Operation {
         let amqp = Some(self.declaration());
-        Operation::Queue { name: self.name.clone(), options: self.options.clone(), amqp }
+        let retries = self.updated_retries.iter().map(|value| (RETRIES.to_owned(), value.clone()));
+        let values = Map::from_iter(retries);
+        let is_updated = !values.is_empty() || !self.earlier_values.is_empty();
+        let earlier_values = Some(self.earlier_values.clone());
+        let update = is_updated.then(|| Box::new(QueueUpdate::of_json(values, earlier_values)));
+        Operation::Queue { name: self.name.clone(), options: self.options.clone(), amqp, update }
     }
 
     fn declaration(&self) -> AmqpDeclaration {

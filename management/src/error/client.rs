@@ -8,7 +8,7 @@ use bellwether_client::admin::{
 use bellwether_client::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, ErrorCode, FlushError,
     InvalidArguments, InvalidMessage, InvalidName, Outcome, ProducerError, PublishError,
-    PurgeError, QueryError, SettleError,
+    PurgeError, QueryError, SettleError, UpdateError,
 };
 use bellwether_definitions::Invalid;
 
@@ -67,6 +67,10 @@ from_operation_errors! {
     }
     MoveFailure { NoSuchQueue => not_found_because, InvalidName | NotAllowed => bad_request }
     PauseError { NoSuchQueue => not_found_because, InvalidName | NotAllowed => bad_request }
+    UpdateError {
+        NoSuchQueue => not_found_because,
+        InvalidName | InvalidOption | NotAllowed => bad_request
+    }
     PolicyError { InvalidName | InvalidOption | NotAllowed | LimitReached => bad_request }
     ProducerError { InvalidName => bad_request }
     PublishError {

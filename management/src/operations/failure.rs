@@ -9,7 +9,7 @@ use bellwether_client::admin::{
 };
 use bellwether_client::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, FlushError, Outcome,
-    ProducerError, PublishError, PurgeError, QueryError, RequestError, SettleError,
+    ProducerError, PublishError, PurgeError, QueryError, RequestError, SettleError, UpdateError,
 };
 use bellwether_definitions::Error;
 
@@ -74,6 +74,7 @@ failures!(
     PurgeError,
     RecoverError,
     SettleError,
+    UpdateError,
     UpgradeError
 );
 

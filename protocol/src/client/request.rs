@@ -61,6 +61,16 @@ pub enum Request {
         /// `false` resumes the deliveries.
         paused: bool,
     },
+    /// Changes a queue's options in place. Also succeeds if nothing changes.
+    UpdateQueue {
+        /// The queue's name.
+        queue: QueueName,
+        /// A JSON object with the new values by policy key. `null` removes an option.
+        values: String,
+        /// For a restore: the values that a redeclare may also state, as in
+        /// [`QueueStats::earlier_values`](super::stats::QueueStats::earlier_values).
+        earlier_values: Option<String>,
+    },
     /// Reads messages without consuming them. Leader only.
     Browse(Browse),
     /// Returns the cluster's queue, exchange and binding counts and their quotas.

@@ -47,6 +47,7 @@ mod request_kind {
     pub(super) const DELETE_QUEUE: u8 = 5;
     pub(super) const PURGE_QUEUE: u8 = 6;
     pub(super) const PAUSE_QUEUE: u8 = 214;
+    pub(super) const UPDATE_QUEUE: u8 = 215;
     pub(super) const LIST_QUEUES: u8 = 7;
     pub(super) const DESCRIBE_QUEUE: u8 = 8;
     pub(super) const BIND: u8 = 9;
@@ -200,6 +201,9 @@ impl Wire for Request {
                 let fields: [&dyn Wire; 3] = [consumer, ranges, basis];
                 let known = if basis.is_some() { 3 } else { 2 };
                 put_variant(out, kind::TAKE, &fields[..known]);
+            }
+            Request::UpdateQueue { queue, values, earlier_values } => {
+                put_variant(out, kind::UPDATE_QUEUE, &[queue, values, earlier_values]);
             }
             Request::PauseQueue { queue, paused } => {
                 put_variant(out, kind::PAUSE_QUEUE, &[queue, paused]);
@@ -463,6 +467,11 @@ fn take_other_request(items: &mut Items<'_>, kind: u8) -> Result<Request, FrameE
         kind::DRAIN => Request::Drain {
             broker: items.next("Drain.broker")?,
             drain: items.next("Drain.drain")?,
+        },
+        kind::UPDATE_QUEUE => Request::UpdateQueue {
+            queue: items.next("UpdateQueue.queue")?,
+            values: items.next("UpdateQueue.values")?,
+            earlier_values: items.next("UpdateQueue.earlier_values")?,
         },
         kind::PAUSE_QUEUE => Request::PauseQueue {
             queue: items.next("PauseQueue.queue")?,

@@ -190,6 +190,8 @@ impl Row {
         stats.ignored = ignored.map(|one| IgnoredOption::new(one.name, one.reason)).collect();
         stats.operator_policy = catalog.operator_policy_of(declared);
         stats.paused = declared.paused;
+        let earlier = Some(&declared.earlier_values).filter(|all| !all.is_empty());
+        stats.earlier_values = earlier.map(|all| serde_json::json!(all).to_string());
         stats.queue_type = Some(catalog.queue_type_name(declared));
         stats.exclusive = declared.owner.is_some();
         let owner = owner.filter(|(_, user)| rights.sees_connections_of(user.as_ref()));

@@ -104,7 +104,9 @@ impl Size for ExchangeDetails {
 impl Size for QueueStats {
     fn size(&self) -> usize {
         let caps = self.operator_policy.as_ref().map_or(0, |(name, json)| name.len() + json.len());
-        size_of::<Self>() + NAMES + caps + self.amqp.as_ref().map_or(0, |amqp| amqp.arguments.len())
+        let arguments = self.amqp.as_ref().map_or(0, |amqp| amqp.arguments.len());
+        let earlier = self.earlier_values.as_ref().map_or(0, String::len);
+        size_of::<Self>() + NAMES + caps + arguments + earlier
     }
 }
 

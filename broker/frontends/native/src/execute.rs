@@ -64,6 +64,10 @@ async fn dispatch(
             delete_queue(service, host, &queue, if_unused, if_empty).await
         }
         Request::PurgeQueue { queue } => purge_queue(service, host, &queue).await,
+        Request::UpdateQueue { queue, values, earlier_values } => {
+            let update = topology.update_queue(host, &queue, &values, earlier_values.as_deref());
+            Box::pin(update).await.map(done)
+        }
         Request::PauseQueue { queue, paused } => {
             Box::pin(pause_queue(service, host, &queue, paused)).await
         }

@@ -77,6 +77,7 @@ pub(super) fn classify(request: &Request) -> Class {
         | Request::DeleteQueue { .. }
         | Request::PurgeQueue { .. }
         | Request::PauseQueue { .. }
+        | Request::UpdateQueue { .. }
         | Request::DeclareExclusive
         | Request::BrokerStop { .. }
         | Request::DeclareEphemeral { .. }

@@ -259,8 +259,10 @@ impl Policies {
         ];
         let byte_limit = effective.settings.count(key::MAX_BYTES);
         let is_source = |given: &PolicySettings| given.settings.count(key::MAX_BYTES) == byte_limit;
+        let is_updated = declared.earlier_values.contains_key(key::MAX_BYTES)
+            && declared.limits.max_bytes == byte_limit;
         effective.byte_limit_counts_backlog =
-            byte_limit.is_some() && counting.into_iter().flatten().any(is_source);
+            byte_limit.is_some() && (is_updated || counting.into_iter().flatten().any(is_source));
         let operator_policy = operator_policy.or_else(|| {
             let mut all = operator_policies.into_iter().flatten();
             all.find(|one| {

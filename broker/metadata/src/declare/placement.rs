@@ -129,6 +129,7 @@ pub fn definition(
         default_delivery_limit: queue_limits::has_default_delivery_limit(options),
         inherited_type: None,
         reads_deduplication: false,
+        earlier_values: Default::default(),
         absent_stores: Vec::new(),
         paused: false,
         placement: None,

@@ -316,6 +316,7 @@ pub fn placeholder_definition(id: QueueId) -> QueueDefinition {
         default_delivery_limit: false,
         inherited_type: None,
         reads_deduplication: false,
+        earlier_values: Default::default(),
         absent_stores: Vec::new(),
         paused: false,
         placement: None,

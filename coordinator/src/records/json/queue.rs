@@ -58,6 +58,8 @@ struct DefinitionJson {
     reads_deduplication: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     paused: bool,
+    #[serde(default, skip_serializing_if = "serde_json::Map::is_empty")]
+    earlier_values: serde_json::Map<String, serde_json::Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     placement: Option<PlacementJson>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -185,6 +187,7 @@ impl From<&QueueDefinition> for DefinitionJson {
             reads_deduplication: record.reads_deduplication,
             absent_stores: record.absent_stores.iter().map(Into::into).collect(),
             paused: record.paused,
+            earlier_values: record.earlier_values.clone(),
             placement: record.placement.as_ref().map(|placement| PlacementJson {
                 replicas: placement.replicas,
                 pinned: placement.pinned.iter().map(|broker| broker.0).collect(),
@@ -233,6 +236,7 @@ impl TryFrom<DefinitionJson> for QueueDefinition {
             reads_deduplication: json.reads_deduplication,
             absent_stores: json.absent_stores.into_iter().map(Into::into).collect(),
             paused: json.paused,
+            earlier_values: json.earlier_values,
             placement: json.placement.map(|PlacementJson { replicas, pinned, unknown }| {
                 let pinned = pinned.into_iter().map(BrokerId).collect();
                 Box::new(OperatorPlacement { replicas, pinned, unknown })

@@ -203,6 +203,7 @@ fn every_record_round_trips() {
         default_delivery_limit: false,
         inherited_type: None,
         reads_deduplication: false,
+        earlier_values: Default::default(),
         absent_stores: Vec::new(),
         paused: false,
         placement: None,

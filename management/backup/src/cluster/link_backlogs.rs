@@ -48,6 +48,7 @@ pub fn adopt(
     rename_keys(&mut definitions.queues, queue);
     rename_keys(&mut definitions.amqp.queues, queue);
     rename_keys(&mut definitions.placements, queue);
+    rename_keys(&mut definitions.earlier_values, queue);
     rename_keys(&mut definitions.exchanges, exchange);
     rename_keys(&mut definitions.amqp.exchanges, exchange);
     definitions.paused = take(&mut definitions.paused).into_iter().map(queue).collect();

@@ -11,6 +11,7 @@ use bellwether_client::{
 use bellwether_coordinator::records::{
     ClassJson, LimitsJson, arguments_from_json, arguments_to_json,
 };
+use bellwether_definitions::updates::EarlierValues;
 use bellwether_management::operations::option_text::retries_text;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -31,6 +32,8 @@ pub const FORMAT: u32 = 13;
 pub const FORMAT_WITH_STOPPED_LINKS: u32 = 14;
 /// The same format adds the old passwords of users.
 pub const FORMAT_WITH_OLD_PASSWORDS: u32 = 14;
+/// The same format adds the earlier values of updated queues.
+pub const FORMAT_WITH_UPDATES: u32 = 14;
 const FORMAT_NEWEST: u32 = FORMAT_WITH_STOPPED_LINKS;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
@@ -53,6 +56,9 @@ pub struct Definitions {
     /// The queues whose deliveries are paused.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub paused: BTreeSet<String>,
+    /// For each updated queue, the values that a redeclare may also state.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_values: BTreeMap<String, EarlierValues>,
     pub bindings: BTreeSet<BindingJson>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<String, PolicyJson>,
@@ -373,6 +379,10 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
     }
     if let Some(queue) = wanted.paused.iter().find(|name| !wanted.queues.contains_key(*name)) {
         return Err(format!("paused lists {queue:?}, which is no queue of this file; remove it"));
+    }
+    for (queue, values) in &wanted.earlier_values {
+        bellwether_amqp::options::earlier::parse(&serde_json::json!(values).to_string())
+            .map_err(|why| format!("earlier_values of queue {queue:?}: {why}"))?;
     }
     for (queue, placement) in &wanted.placements {
         if !wanted.queues.contains_key(queue) {

@@ -74,6 +74,12 @@ pub async fn save(
 
     found.paused = pauses::read(client).await?;
     found.paused.retain(|name| found.queues.contains_key(name));
+    for (name, values) in bellwether_definitions::updates::read(client).await? {
+        if found.queues.contains_key(name.as_str()) {
+            found.earlier_values.insert(name.to_string(), values);
+            found.format = document::FORMAT_WITH_UPDATES;
+        }
+    }
 
     if with_users {
         found.users = Some(users::to_json(&users::read(client).await?)?);
@@ -172,6 +178,7 @@ async fn read_cluster(client: &Client, console: &dyn Console) -> Result<Definiti
         queues,
         placements: Placements::new(),
         paused: BTreeSet::new(),
+        earlier_values: Default::default(),
         bindings,
         policies,
         parameters,

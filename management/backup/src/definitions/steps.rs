@@ -1,7 +1,7 @@
 //! Turns a restore's plan into the steps that are checked and applied.
 
 use bellwether_client::admin::Put;
-use bellwether_client::{Client, ExchangeKind, ExchangeName, QueueName};
+use bellwether_client::{Client, ExchangeKind, ExchangeName, QueueName, QueueUpdate};
 use bellwether_definitions::policy_effect::{Loss, is_policy_step, plan_policies};
 use bellwether_definitions::steps::{Operation, Step};
 use bellwether_definitions::{Error, Kind, Object};
@@ -147,7 +147,10 @@ fn exchange(name: &str, saved: &Exchange, wanted: &Definitions) -> Result<Operat
 fn queue(name: &str, saved: &Options, wanted: &Definitions) -> Result<Operation, Failure> {
     let amqp = wanted.amqp.queues.get(name).map(DeclarationJson::declaration);
     let options = saved.options()?;
-    Ok(Operation::Queue { name: QueueName::new(name).map_err(Failure::usage)?, options, amqp })
+    let earlier = wanted.earlier_values.get(name).cloned();
+    let update = earlier.map(|all| Box::new(QueueUpdate::of_json(Default::default(), Some(all))));
+    let name = QueueName::new(name).map_err(Failure::usage)?;
+    Ok(Operation::Queue { name, options, amqp, update })
 }
 
 fn policy(name: &str, saved: &PolicyJson) -> Result<Operation, Failure> {

@@ -18,7 +18,7 @@ enum Shape {
 use Shape::{Any, Each, Fields};
 
 const DOCUMENT: Shape = Fields(&[
-    (&["format", "virtual_host", "paused", "settings"], &Any),
+    (&["format", "virtual_host", "paused", "earlier_values", "settings"], &Any),
     (&["virtual_host_options"], &Fields(&[(&["description", "tags", "default_queue_type"], &Any)])),
     (&["exchanges"], &Each(&EXCHANGE)),
     (&["queues"], &Each(&QUEUE)),

@@ -41,6 +41,7 @@ fn definitions() -> Definitions {
         .into(),
         placements: Placements::new(),
         paused: std::collections::BTreeSet::new(),
+        earlier_values: Default::default(),
         bindings: [bound].into(),
         virtual_host_options: None,
         policies: Default::default(),
@@ -400,6 +401,15 @@ fn format_13_keeps_placements_and_refuses_invalid_ones() {
         let error = parse(text.as_bytes()).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn format_14_keeps_the_earlier_values_of_updated_queues() {
+    let text = include_str!("../../fixtures/definitions-format-14-updated.json");
+    let earlier = parse(text.as_bytes()).unwrap().earlier_values;
+    assert_eq!(earlier["orders"]["max-length"], serde_json::json!([5, 7]));
+    let error = parse(text.replace("[5, 7]", "[5]").as_bytes()).unwrap_err();
+    assert!(error.contains("[original, previous]"), "{error}");
 }
 
 #[test]

@@ -139,7 +139,7 @@ fn step_of(client: &Client, batch: PolicyBatch) -> Step {
 }
 
 fn declared_by(step: &Step) -> Option<DeclaredQueue<'_>> {
-    let Operation::Queue { name, options, amqp } = &step.operation else { return None };
+    let Operation::Queue { name, options, amqp, .. } = &step.operation else { return None };
     Some(DeclaredQueue::planned(name, options, amqp.as_ref()))
 }
 

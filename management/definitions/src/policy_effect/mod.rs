@@ -7,6 +7,7 @@ mod drops;
 mod loss;
 mod routes;
 mod rule;
+mod update;
 
 use bellwether_client::admin::{ManageError, PolicyBatch};
 use bellwether_client::stats::{QueueQuery, QueueStats};

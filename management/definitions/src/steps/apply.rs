@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bellwether_client::admin::{ManageError, PolicyError, SettingError, UserError};
-use bellwether_client::{BindError, Client, DeclareError, DeleteError, ErrorCode, Outcome};
+use bellwether_client::{
+    BindError, Client, DeclareError, DeleteError, ErrorCode, Outcome, UpdateError,
+};
 use tokio::time::Instant;
 
 use super::{Operation, Step};
@@ -71,11 +73,18 @@ async fn execute(client: &Client, operation: &Operation) -> Result<Option<String
             client.declare_exchange(name, options.clone()).await?;
         }
         Operation::DeleteExchange(name) => client.delete_exchange(name).await?,
-        Operation::Queue { name, options, amqp: Some(amqp) } => {
-            client.declare_amqp_queue(name, options.clone(), amqp.clone()).await?;
-        }
-        Operation::Queue { name, options, amqp: None } => {
-            return Ok(client.declare_with(name, options.clone()).await?.warning);
+        Operation::Queue { name, options, amqp, update } => {
+            let mut warning = None;
+            match amqp {
+                Some(amqp) => {
+                    client.declare_amqp_queue(name, options.clone(), amqp.clone()).await?
+                }
+                None => warning = client.declare_with(name, options.clone()).await?.warning,
+            }
+            if let Some(update) = update {
+                client.update_queue(name, (**update).clone()).await?;
+            }
+            return Ok(warning);
         }
         Operation::Bind(binding) => client.bind_with(binding.clone()).await?,
         Operation::Setting { key, value } => client.change_setting(key, Some(value)).await?,
@@ -107,4 +116,13 @@ macro_rules! failures {
     )*};
 }
 
-failures!(BindError, DeclareError, DeleteError, ManageError, PolicyError, SettingError, UserError);
+failures!(
+    BindError,
+    DeclareError,
+    DeleteError,
+    ManageError,
+    PolicyError,
+    SettingError,
+    UpdateError,
+    UserError
+);

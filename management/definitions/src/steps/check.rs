@@ -172,7 +172,7 @@ async fn dry_run(client: &Client, operation: &Operation) -> Result<DryRunAnswer,
             options: options.clone(),
             amqp: amqp.clone(),
         },
-        Operation::Queue { name, options, amqp } => DryRun::DeclareQueue {
+        Operation::Queue { name, options, amqp, .. } => DryRun::DeclareQueue {
             queue: name.clone(),
             options: options.clone(),
             amqp: amqp.clone(),

@@ -5,7 +5,9 @@ mod apply;
 mod check;
 
 use bellwether_client::admin::{AmqpDeclaration, Parameter, Put};
-use bellwether_client::{Binding, ExchangeName, ExchangeOptions, Policy, QueueName, QueueOptions};
+use bellwether_client::{
+    Binding, ExchangeName, ExchangeOptions, Policy, QueueName, QueueOptions, QueueUpdate,
+};
 
 pub use self::apply::{Failed, Retry};
 pub use self::check::{Checks, Present};
@@ -47,6 +49,8 @@ pub enum Operation {
         name: QueueName,
         options: QueueOptions,
         amqp: Option<AmqpDeclaration>,
+        /// What the declaration cannot say about a queue that was updated.
+        update: Option<Box<QueueUpdate>>,
     },
     Bind(Binding),
     Setting {

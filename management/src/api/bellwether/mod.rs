@@ -15,6 +15,7 @@ mod partitions;
 mod pause;
 mod policy_preview;
 mod queue_actions;
+mod queue_update;
 mod routing;
 mod scheduled;
 mod search;
@@ -54,6 +55,7 @@ pub(super) fn routes() -> Vec<Route> {
         pause::routes(),
         policy_preview::routes(),
         queue_actions::routes(),
+        queue_update::routes(),
         partitions::routes(),
         routing::routes(),
         scheduled::routes(),

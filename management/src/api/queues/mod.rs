@@ -179,6 +179,7 @@ fn check_equivalent(
     let mut declared = declaration(current);
     // A queue that was declared with the native protocol matches either flag.
     declared.durable = current.amqp.as_ref().map_or(wanted.durable, |amqp| amqp.durable);
+    declared.earlier_values = bellwether_definitions::updates::of_queue(current);
     let difference = wanted.difference(&declared);
     difference.map_or(Ok(()), |found| Err(ApiError::bad_request(found.inequivalent(&what))))
 }

@@ -30,6 +30,7 @@ import { openBind } from "../forms/bindings.js";
 import { openMove, openRedrive } from "../forms/moves.js";
 import { openPublish } from "../forms/publish.js";
 import { canPause, confirmAction } from "../forms/queue-actions.js";
+import { canUpdate, openUpdate } from "../forms/queue-update.js";
 import { confirmDeleteQueue, confirmPurge } from "../forms/queues.js";
 import { loadPartitionedOf, partitionedLink } from "./partitioned.js";
 import { cursorsTab, loadCursors } from "./queue-cursors.js";
@@ -201,6 +202,7 @@ function actions(queue, may) {
   return [
     may.write &&
       button("Publish", () => openPublish(queue.vhost, "", { queue: queue.name }), "primary"),
+    may.configure && canUpdate(queue) && button("Edit", () => openUpdate(queue)),
     may.configure && canPause(queue) && button("Pause", () => confirmAction("pause", [queue])),
     may.configure && queue.paused && button("Resume", () => confirmAction("resume", [queue])),
     mayMove && button("Move", () => openMove(queue)),

@@ -498,6 +498,10 @@ fn requests() -> Vec<(&'static str, Request)> {
         ),
         ("PauseQueue", Request::PauseQueue { queue: name("q"), paused: true }),
         (
+            "UpdateQueue",
+            Request::UpdateQueue { queue: name("q"), values: "{}".into(), earlier_values: None },
+        ),
+        (
             "Extend",
             Request::Extend(Extend {
                 consumer: ConsumerHandle(3),

@@ -527,6 +527,7 @@ fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
         default_delivery_limit: false,
         inherited_type: None,
         reads_deduplication: false,
+        earlier_values: Default::default(),
         absent_stores: Vec::new(),
         paused: false,
         placement: None,

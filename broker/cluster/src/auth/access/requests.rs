@@ -1,5 +1,6 @@
 //! The permissions and tags that each native request needs.
 
+use bellwether_amqp::options::Update;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
     AmqpRequest, AttachConsumerWith, Browse, Destination, LeftoversRequest, RecoveryRequest,
@@ -40,6 +41,11 @@ impl Rights {
             | Request::Amqp(AmqpRequest::DeclareQueue { queue, options, .. })
             | Request::DeclareEphemeral { queue: Some(queue), options } => {
                 self.may_declare_queue(queue, &options.dead_letters)
+            }
+            Request::UpdateQueue { queue, values, .. } => {
+                // The execution refuses values that cannot be parsed.
+                let route = Update::parse(values).map(|update| update.dead_letters());
+                self.may_declare_queue(queue, &route.unwrap_or_default())
             }
             Request::DeleteQueue { queue, .. } | Request::PauseQueue { queue, .. } => {
                 self.check_permission(Configure, Resource::Queue(queue.as_str()))

@@ -68,7 +68,7 @@ fn needs(request: &Request) -> Needs {
     match request {
         Request::DeclareExchange { .. } | Request::DeleteExchange { .. } => Patterns(["e", "", ""]),
         Request::DeclareQueue { .. } | Request::DeleteQueue { .. } => Patterns(["q", "", ""]),
-        Request::PauseQueue { .. } => Patterns(["q", "", ""]),
+        Request::PauseQueue { .. } | Request::UpdateQueue { .. } => Patterns(["q", "", ""]),
         Request::DeclareEphemeral { queue: Some(_), .. } => Patterns(["q", "", ""]),
         Request::PurgeQueue { .. }
         | Request::AttachConsumer { .. }
@@ -341,6 +341,7 @@ fn requests() -> Vec<Request> {
         Request::Pull { consumer, messages: 1, waits: false },
         Request::Take { consumer, ranges: Vec::new(), basis: None },
         Request::PauseQueue { queue: q(), paused: true },
+        Request::UpdateQueue { queue: q(), values: "{}".to_owned(), earlier_values: None },
         Request::Extend(Extend { consumer, epoch: Epoch(1), for_ms: 1, ranges: Vec::new() }),
         Request::DetachConsumer { consumer },
         Request::Plan,
@@ -372,7 +373,7 @@ fn requests() -> Vec<Request> {
 fn each_request_is_denied_by_default_and_allowed_by_exactly_its_permissions() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 75, "add new request kinds to `requests()` and update this count");
+    assert_eq!(kinds.len(), 76, "add new request kinds to `requests()` and update this count");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

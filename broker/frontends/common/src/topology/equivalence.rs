@@ -4,7 +4,7 @@
 use std::fmt::Display;
 
 use bellwether_amqp::{Exception, Field, Table};
-use bellwether_cluster::metadata::{declared_type, routing_type};
+use bellwether_cluster::metadata::{as_redeclared, declared_type, routing_type};
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::{DeadLetters, ExchangeOptions, QueueLimits, QueueOptions};
 use bellwether_protocol::delayed_exchange::DELAYED_TYPE_ARGUMENT;
@@ -32,6 +32,7 @@ pub(super) fn check_queue(
     durable: bool,
     arguments: &Table,
 ) -> Result<(), Exception> {
+    let is = as_redeclared(is, asked, None);
     let mut received = limit_values(asked.limits, &asked.dead_letters);
     let mut current = limit_values(is.limits, &is.dead_letters);
     let is_durable = is.amqp.as_ref().map_or(durable, |amqp| amqp.durable);

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bellwether_admission::{Admission, OwnedQueue, built_in_exchange};
-use bellwether_cluster::metadata::{Catalog, Declarations, EVENT_ADDRESS, Unless};
+use bellwether_cluster::metadata::{Catalog, Declarations, EVENT_ADDRESS, QueueUpdate, Unless};
 use bellwether_cluster::relay::Relay;
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::{
@@ -155,6 +155,23 @@ impl Topology {
             self.confirm_queue(host, name).await;
         }
         Ok(response)
+    }
+
+    /// Changes a queue's options in place. The arguments are those of the native request.
+    pub async fn update_queue(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+        values: &str,
+        earlier_values: Option<&str>,
+    ) -> Result<(), ErrorBody> {
+        let update = QueueUpdate::parse(values, earlier_values)?;
+        if let Some(exchange) = &update.values.dead_letters().exchange {
+            self.store_built_in(host, exchange).await?;
+        }
+        self.declarations.update_queue(host, name, &update).await?;
+        self.propagate().await;
+        Ok(())
     }
 
     /// Returns the queue that has the name now, and whether this call created it.

@@ -378,6 +378,7 @@ impl World {
             default_delivery_limit: !self.has_argument("x-delivery-limit"),
             inherited_type: None,
             reads_deduplication: false,
+            earlier_values: Default::default(),
             absent_stores: Vec::new(),
             paused: false,
             placement: None,
