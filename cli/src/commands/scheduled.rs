@@ -32,7 +32,7 @@ pub struct SelectionArgs {
     /// The message at this offset, as `scheduled` lists it. Repeatable
     #[arg(long = "offset", value_name = "OFFSET")]
     offsets: Vec<u64>,
-    /// All scheduled messages
+    /// All scheduled messages and, for a release from a queue, all that wait for a retry
     #[arg(long)]
     all: bool,
 }
