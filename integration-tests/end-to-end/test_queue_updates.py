@@ -46,6 +46,12 @@ class Updates(UpdateTest):
             described = json.loads(self.cluster.cli("queue", "describe", queue, "--json"))
             self.assertEqual((described["delivery_limit"], described["retries"]["first_ms"]), (30, 5000))
 
+    def test_a_redeclare_may_state_a_retry_delay_that_was_shortened(self):
+        self.run_command("queue declare shortened --retry-delay 1h")
+        printed = self.cluster.cli("queue", "update", "shortened", "--retry-delay", "30s")
+        self.assertIn("-> 30s, then 2 times as long each time, 10m at most", printed)
+        self.run_command("queue declare shortened --retry-delay 30s")
+
     def test_a_new_dead_letter_route_and_limit_apply_to_an_amqp_queue(self):
         self.declare("dead")
         self.declare("jobs")

@@ -1,7 +1,8 @@
 //! `bellwether queue update`: changes a queue's options in place.
 
 use bellwether_amqp::options::{RETRIES, key};
-use bellwether_client::{Client, ExchangeName, QueueName, RoutingKey};
+use bellwether_client::{Client, ExchangeName, QueueName, RetryDelays, RoutingKey};
+use bellwether_management::operations::option_text::retries_text;
 use bellwether_management::operations::queue_update::{Change, UpdatePreview, Values};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
@@ -184,12 +185,22 @@ fn given<const N: usize>(entries: [(&str, Value); N]) -> Values {
     set.map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
+fn retry_delays(value: &Value) -> Option<RetryDelays> {
+    fn field<N: TryFrom<u64>>(value: &Value, name: &str) -> Option<N> {
+        N::try_from(value.get(name)?.as_u64()?).ok()
+    }
+    Some(RetryDelays {
+        first_ms: field(value, "first_ms")?,
+        factor_percent: field(value, "factor_percent")?,
+        jitter_percent: field(value, "jitter_percent")?,
+        most_ms: field(value, "most_ms")?,
+    })
+}
+
 fn text(value: &Value) -> String {
     match value {
         Value::Null => "none".to_owned(),
-        Value::Object(fields) => {
-            Vec::from_iter(fields.iter().map(|(name, value)| format!("{name} {value}"))).join(", ")
-        }
+        Value::Object(_) => retry_delays(value).map_or_else(|| value.to_string(), retries_text),
         other if *other == -1 => "unlimited".to_owned(),
         other => other.to_string(),
     }

@@ -214,8 +214,8 @@ fn compare_settings(plan: &mut Plan, wanted: &Definitions, found: &Definitions) 
 
 pub fn conflict_message(differences: &[String]) -> String {
     let intro = "nothing was restored because the backup conflicts with existing definitions:";
-    let advice =
-        "Delete the conflicting definitions from the cluster, or remove them from the backup.";
+    let advice = "Remove the conflicting definitions from the backup, or change them in the cluster. \
+         `bellwether queue update` changes a queue's limits and keeps its messages.";
     format!("{}\n{advice}", bulleted(intro, differences))
 }
 

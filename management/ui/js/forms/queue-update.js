@@ -118,6 +118,9 @@ function changedOptions(form, current) {
   const edited = RETRY_FIELDS.map(([key]) => key).filter(
     (key) => read(form, key) !== "" && Number(read(form, key)) !== retries[key],
   );
+  // A default maximum would follow a shorter first delay, although the form shows the old one.
+  const isShorter = Number(read(form, "first_ms")) < Number(retries.first_ms);
+  if (isShorter && read(form, "most_ms") !== "") edited.push("most_ms");
   if (read(form, "first_ms") === "" && "retries" in current) changed.retries = null;
   else if (edited.length > 0)
     changed.retries = Object.fromEntries(edited.map((key) => [key, Number(read(form, key))]));

@@ -231,7 +231,8 @@ fn native_limits(settings: &Settings) -> Result<QueueLimits, &'static str> {
     Ok(settings.limits())
 }
 
-/// A field that `given` omits keeps its current value.
+/// A field that `given` omits keeps its current value. A default maximum follows the first delay,
+/// so that a declaration with only that delay matches the result.
 fn merged_retries(
     current: Option<RetryDelays>,
     given: &Value,
@@ -245,6 +246,9 @@ fn merged_retries(
         return Err("the queue has no retry delays yet; also give the first delay".to_owned());
     }
     let mut delays = current.unwrap_or(DEFAULT_RETRIES);
+    if delays.most_ms == delays.first_ms.max(DEFAULT_RETRIES.most_ms) {
+        delays.most_ms = DEFAULT_RETRIES.most_ms;
+    }
     for (name, value) in fields {
         match name.as_str() {
             "first_ms" => delays.first_ms = retry_field(name, value)?,
@@ -299,6 +303,21 @@ mod tests {
             ..DEFAULT_RETRIES
         };
         assert_eq!(options.limits.retries, Some(expected));
+    }
+
+    #[test]
+    fn default_maximum_follows_the_first_delay_and_a_chosen_one_stays() {
+        let mut options = QueueOptions::default();
+        for (retries, most_ms) in [
+            (json!({"first_ms": 3_600_000}), 3_600_000),
+            (json!({"jitter_percent": 0}), 3_600_000),
+            (json!({"first_ms": 30_000}), 600_000),
+            (json!({"most_ms": 900_000}), 900_000),
+            (json!({"first_ms": 5}), 900_000),
+        ] {
+            apply(&mut options, None, &json!({"retries": retries})).unwrap();
+            assert_eq!(options.limits.retries.unwrap().most_ms, most_ms, "{retries}");
+        }
     }
 
     #[test]
