@@ -305,7 +305,7 @@ async fn a_subscription_receives_matching_messages_from_every_broker_and_leaves_
         for key in ["user.new", "order.new"] {
             let publish =
                 ["publish", "--exchange", "events", "--key", key, key, "--connect", broker];
-            done(&publish, temporary).await;
+            done(&[&publish[..], &["--allow-unroutable"]].concat(), temporary).await;
         }
     }
     let consumed =
