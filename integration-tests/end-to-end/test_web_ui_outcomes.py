@@ -206,7 +206,7 @@ class Outcomes(BrowserTest, QueueTest):
         self.browser.see(".notice", "dead-letter exchange of mortal.")
 
     def test_an_open_dialog_does_not_give_back_revoked_rights(self):
-        self.cluster.add_user("demoted", PASSWORD, "administrator")
+        self.cluster.add_user("demoted", PASSWORD, "monitoring")
         self.log_in()
         self.visit("users", query="?q=demoted")
         self.browser.click("Edit")
