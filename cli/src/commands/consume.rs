@@ -114,9 +114,10 @@ pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
     // With `--follow`, a signal is the normal way to exit. Unwritten messages are released.
     let interrupted = || if args.follow { Ok(()) } else { Err(Failure::Interrupted) };
     let client = args.client.client().await?;
-    let sink = match args.queue.is_some() && args.exec.is_none() {
+    let sink = match args.queue.is_some() && args.exec.is_none() && args.reply.is_none() {
         true => Sink::open(&args.sink, (!args.follow).then_some(args.client.timeout.0))?,
-        // A temporary queue takes its messages with it, and `--exec` writes nothing.
+        // A temporary queue takes its messages with it, and `--exec` writes nothing. With `--reply`
+        // the reply handles the request, and must not wait for a reader of the output.
         false => Sink::Unchecked,
     };
     let consumer = start_consumer(&client, &args, prefetch(&args, &sink));
