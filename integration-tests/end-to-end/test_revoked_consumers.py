@@ -176,3 +176,32 @@ class RevokedConsumers(unittest.TestCase):
 
         self.publish_until("the outage has lasted", have_all_failed_twice)
         self.assert_all_receive(b"<during>")
+
+
+class RevokedFleet(unittest.TestCase):
+    def test_a_broadcast_waits_for_checks_that_together_outlast_the_timeout(self):
+        service = self.enterContext(closing(LoginService()))
+        paths = "".join(f'{kind}-path = "{service.url(kind)}"\n' for kind in KINDS)
+        config = f'[login-service]\nplaintext = true\ncache-ttl = "2s"\ntimeout = "2s"\n{paths}'
+        server = self.enterContext(Server(listeners=["mqtt"], admin=ADMIN, config=config))
+        url = f"mqtt://127.0.0.1:{server.port('mqtt')}"
+        devices = []
+        for number in range(64):
+            device = MqttClient(url, f"device{number}", True, (f"device{number}", PASSWORD))
+            device.subscribe("firmware")
+            devices.append(Consumer(lambda device=device: device.receive().payload))
+        service.denied = {"firmware"}
+        service.delay = 0.4
+        # Nothing shows that an answer has expired, because an idle consumer causes no request.
+        time.sleep(3)
+        address = pika.ConnectionParameters(
+            "127.0.0.1", server.port("amqp"), credentials=pika.PlainCredentials(*ADMIN)
+        )
+        with pika.BlockingConnection(address) as admin:
+            admin.channel().basic_publish("amq.topic", "firmware", b"image")
+
+        def are_all_held():
+            return server.log.read_text().count("holding the deliveries") == len(devices)
+
+        eventually("all are held", are_all_held)
+        self.assertEqual([device.received for device in devices], [b""] * len(devices))

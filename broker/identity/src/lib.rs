@@ -28,5 +28,5 @@ pub use provider::{
     Explanation, Identity, LOGIN_WAIT_MAX, LoginContext, LoginError, Provider, ProviderKind,
 };
 pub use providers::Providers;
-pub use service::{BLOCKED_THREADS_MAX, LoginService, Questions, ServiceUser, Wait};
+pub use service::{BLOCKED_THREADS_MAX, Lane, LoginService, Questions, ServiceUser, Wait};
 pub use settings::{InvalidSettings, Settings};

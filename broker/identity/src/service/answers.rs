@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA256, digest};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::client::{Client, Question, Verdict};
 use super::unavailable;
@@ -35,7 +35,7 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
 /// How long a publish waits for the renewal of an `allow`, before it goes on with the old one.
 const RENEWAL_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// The concurrent requests for running consumers. The other connections stay free for logins.
+/// The concurrent requests of each [`Lane`]. The other connections stay free for logins.
 const RECHECKS_MAX: usize = 8;
 
 /// The digest of a question.
@@ -51,6 +51,13 @@ pub enum Wait<'a> {
     BrieflyUnlessDenied,
     /// It only notes its question, and passes. Its result must not be used.
     Collect(&'a Questions),
+}
+
+/// The two queues of rechecks. A message to a fleet of idle devices fills only the second.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Lane {
+    Busy,
+    Idle,
 }
 
 /// The questions that some checks are going to ask.
@@ -95,7 +102,10 @@ pub(super) struct Answers {
     grace: Duration,
     entries: Mutex<Generations>,
     blocked_threads: Semaphore,
-    rechecks: Semaphore,
+    /// In the order of [`Lane`].
+    rechecks: [Semaphore; 2],
+    /// When a recheck last got a verdict.
+    rechecked_at: Mutex<Option<Instant>>,
 }
 
 /// When the newer generation is full, the older one is dropped.
@@ -168,7 +178,8 @@ impl Answers {
             grace: duration("outage-grace", grace, 0..=604_800)?,
             entries: Mutex::default(),
             blocked_threads: Semaphore::new(BLOCKED_THREADS_MAX),
-            rechecks: Semaphore::new(RECHECKS_MAX),
+            rechecks: [RECHECKS_MAX; 2].map(Semaphore::new),
+            rechecked_at: Mutex::default(),
         })
     }
 
@@ -185,16 +196,32 @@ impl Answers {
     }
 
     /// Fetches the missing answers one by one, behind the requests that a client waits for.
-    pub async fn recheck(&self, questions: &Questions) {
+    pub async fn recheck(&self, questions: &Questions, lane: Lane) {
+        let turns = &self.rechecks[lane as usize];
+        let _turn = turns.acquire().await.expect("the semaphore is never closed");
         for question in questions.take() {
-            let _turn = self.rechecks.acquire().await.expect("the semaphore is never closed");
             self.client.await_free_connection().await;
             let key = key_of(&question);
-            let answer = match self.unexpired(&key) {
-                Some(answer) => answer,
-                None => self.fetch(key, question).await,
+            let answer = if let Some(answer) = self.unexpired(&key) {
+                answer
+            } else {
+                let verdict = self.client.ask(&question).await;
+                if verdict.is_ok() {
+                    *self.rechecked_at.lock() = Some(Instant::now());
+                }
+                self.store(key, &verdict)
             };
             questions.lock().rechecked.insert(key, answer);
+        }
+    }
+
+    /// Resolves once no recheck has got a verdict for one `timeout`, counted from `since` at the
+    /// earliest.
+    pub async fn silence(&self, mut since: Instant) {
+        loop {
+            sleep_until(since + self.timeout()).await;
+            let Some(later) = self.rechecked_at.lock().filter(|at| *at > since) else { return };
+            since = later;
         }
     }
 
@@ -275,7 +302,10 @@ impl Answers {
     }
 
     async fn fetch(&self, key: Key, question: Question) -> Answer {
-        let verdict = self.client.ask(&question).await;
+        self.store(key, &self.client.ask(&question).await)
+    }
+
+    fn store(&self, key: Key, verdict: &Result<Verdict, LoginError>) -> Answer {
         let mut entries = self.entries();
         let old_or = |outcome| {
             let time = self.ttl.min(self.client.timeout());

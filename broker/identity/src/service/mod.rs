@@ -14,7 +14,7 @@ use bellwether_protocol::client::tag;
 use bellwether_protocol::names::UserName;
 
 use self::answers::Answers;
-pub use self::answers::{BLOCKED_THREADS_MAX, Questions, Wait};
+pub use self::answers::{BLOCKED_THREADS_MAX, Lane, Questions, Wait};
 use self::client::{Client, Endpoint, Question, Verdict};
 pub use self::user::ServiceUser;
 use crate::settings::ServiceSettings;

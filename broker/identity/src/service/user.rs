@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::answers::{Answers, Questions, Wait};
+use super::answers::{Answers, Lane, Questions, Wait};
 use super::client::{Endpoint, Question, Verdict};
 use crate::{LoginError, Permission};
 
@@ -138,8 +138,13 @@ impl ServiceUser {
     }
 
     /// Like [`ServiceUser::fetch`], for a running consumer. It yields to logins.
-    pub async fn recheck(&self, questions: &Questions) {
-        self.answers.recheck(questions).await;
+    pub async fn recheck(&self, questions: &Questions, lane: Lane) {
+        self.answers.recheck(questions, lane).await;
+    }
+
+    /// Resolves once the service has answered no recheck for one `timeout` after `since`.
+    pub async fn silence(&self, since: Instant) {
+        self.answers.silence(since).await;
     }
 
     /// How long an `allow` is cached.

@@ -3,19 +3,21 @@
 //!
 //! *Invariants:*
 //! - The gate never blocks its caller, and drops no message: the caller keeps what it holds back.
-//! - Only a denial closes it for longer than the service's `timeout`, and only an `allow` then opens
-//!   it.
+//! - While the service answers, an expired answer keeps it open for at most the service's `timeout`,
+//!   and only for a busy consumer. It opens once the service has been silent for `timeout`.
+//! - After a denial, only an `allow` opens it.
 //! - Only a second denial, `cache-ttl` after the first and with no `allow` between, ends a consumer.
 
-use std::pin::pin;
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_identity::{Questions, ServiceUser};
+use bellwether_identity::{Lane, Questions, ServiceUser};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
@@ -25,7 +27,7 @@ use super::Rights;
 const BUSY_WITHIN: Duration = Duration::from_secs(1);
 
 /// How long a busy consumer waits for an answer, before it goes on under the expired one. Any other
-/// consumer may have been revoked long ago, so it waits for the service's `timeout`.
+/// consumer may have been revoked long ago, so it waits for as long as the service answers.
 const BUSY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The pause after a check that got no verdict.
@@ -128,15 +130,15 @@ impl DeliveryGate {
     fn begin_check(&self) -> bool {
         let is_down = self.0.service.is_down();
         let mut state = self.0.state.lock();
-        let wait = match state.phase {
-            Phase::Answered { until } if until.elapsed() < BUSY_WITHIN => BUSY_WAIT_MAX,
-            Phase::Answered { .. } | Phase::Unanswered => self.0.service.timeout(),
+        let lane = match state.phase {
+            Phase::Answered { until } if until.elapsed() < BUSY_WITHIN => Lane::Busy,
+            Phase::Answered { .. } | Phase::Unanswered => Lane::Idle,
             Phase::Holding | Phase::Overdue => return false,
         };
         state.phase = if is_down { Phase::Overdue } else { Phase::Holding };
         let (shared, check) = (Arc::clone(&self.0), Arc::clone(&state.check));
         self.0.runtime.spawn(async move {
-            shared.dropped.run_until_cancelled(shared.check_again(&check, wait)).await;
+            shared.dropped.run_until_cancelled(shared.check_again(&check, lane)).await;
         });
         is_down
     }
@@ -149,15 +151,11 @@ impl Drop for DeliveryGate {
 }
 
 impl Shared {
-    async fn check_again(&self, check: &ReadCheck, wait: Duration) {
-        let mut asking = pin!(self.ask(check));
-        let verdict = match timeout(wait, &mut asking).await {
-            Ok(verdict) => verdict,
-            Err(_) => {
-                self.state.lock().phase = Phase::Overdue;
-                (self.owner.wake)();
-                asking.await
-            }
+    async fn check_again(&self, check: &ReadCheck, lane: Lane) {
+        let verdict = tokio::select! {
+            biased;
+            verdict = self.ask(check, lane) => verdict,
+            never = self.bound_wait(lane) => match never {},
         };
         match verdict {
             Verdict::Allowed { until } => self.open(check, until),
@@ -172,13 +170,34 @@ impl Shared {
         }
     }
 
+    /// Opens the gate while a verdict is overdue. The rechecks take turns in the order of their
+    /// arrival, so a service that answers gets to each of them.
+    async fn bound_wait(&self, lane: Lane) -> Infallible {
+        let began = Instant::now();
+        if lane == Lane::Busy {
+            sleep(BUSY_WAIT_MAX).await;
+            self.open_meanwhile();
+            sleep_until(began + self.service.timeout()).await;
+            // If the service is silent, the gate opens again at once.
+            self.state.lock().phase = Phase::Holding;
+        }
+        self.service.silence(began).await;
+        self.open_meanwhile();
+        pending().await
+    }
+
+    fn open_meanwhile(&self) {
+        self.state.lock().phase = Phase::Overdue;
+        (self.owner.wake)();
+    }
+
     /// Asks with growing pauses, because a service that has lost its database denies a whole fleet.
     async fn follow_denial(&self, check: &ReadCheck) {
         let (since, ttl) = (Instant::now(), self.service.cache_ttl());
         loop {
             let left = ttl.checked_sub(since.elapsed()).unwrap_or(OUTAGE_PAUSE);
             sleep((since.elapsed() / 2).min(left).max(DENIAL_PAUSE_MIN)).await;
-            match self.ask(check).await {
+            match self.ask(check, Lane::Idle).await {
                 Verdict::Allowed { until } => return self.open(check, until),
                 Verdict::Denied(refusal) if since.elapsed() >= ttl => {
                     return (self.owner.end)(refusal);
@@ -189,13 +208,13 @@ impl Shared {
     }
 
     /// Each round adds an answer that `questions` keeps, so the rounds end.
-    async fn ask(&self, check: &ReadCheck) -> Verdict {
+    async fn ask(&self, check: &ReadCheck, lane: Lane) -> Verdict {
         let questions = Arc::new(Questions::default());
         loop {
             if let Some(verdict) = known_verdict(&self.rights, check, &questions) {
                 return verdict;
             }
-            self.service.recheck(&questions).await;
+            self.service.recheck(&questions, lane).await;
         }
     }
 
