@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Epoch;
@@ -16,6 +17,7 @@ use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::unavailable;
@@ -23,6 +25,11 @@ use bellwether_frontends_common::Service;
 
 /// The appends in flight. Later commands wait and share the next one.
 const APPENDS_MAX: usize = 3;
+
+/// Up to [`LINGERING_ACKS_MAX`] acknowledgements wait for this long after an append. No client waits
+/// for them, and each would otherwise put a sync of its own before the next message.
+const ACK_INTERVAL: Duration = Duration::from_millis(5);
+const LINGERING_ACKS_MAX: u32 = 32;
 
 /// The waiting bytes at which commands with an answer are refused. The others are acknowledgements
 /// and disconnects, which the deliveries and the connections bound.
@@ -42,6 +49,8 @@ struct State {
     /// The unanswered commands that discard a will, by number. A connection has at most two.
     discards: VecDeque<(u64, ConnectionId)>,
     next_answer: u64,
+    /// The number of commands that wait for their append. `None` once they must not linger.
+    lingering_acks: Option<u32>,
     /// Makes a stopping broker wait for the last acknowledgements and disconnects.
     work: Option<TaskTrackerToken>,
     is_closed: bool,
@@ -58,6 +67,7 @@ impl Commands {
             waiters: VecDeque::new(),
             discards: VecDeque::new(),
             next_answer: 0,
+            lingering_acks: Some(0),
             work: None,
             is_closed: false,
         };
@@ -139,20 +149,31 @@ impl Commands {
         append: impl Fn(&Content) -> BoxFuture<'static, Result<(), ErrorBody>>,
     ) -> Result<Infallible, ErrorBody> {
         let mut appends = FuturesUnordered::new();
+        let (mut acks_due_at, mut is_lingering) = (Instant::now(), false);
         loop {
+            let may_append = appends.len() < APPENDS_MAX;
             tokio::select! {
-                () = self.submitted.notified(), if appends.len() < APPENDS_MAX => {
-                    let (batches, work) = self.take();
-                    let stored = try_join_all(batches.iter().map(&append).collect::<Vec<_>>());
-                    appends.push(async move {
-                        let result = stored.await;
-                        // A stopping broker waits until this token is dropped.
-                        drop(work);
-                        result.map(drop)
-                    });
+                () = self.submitted.notified(), if may_append => {}
+                () = sleep_until(acks_due_at), if may_append && is_lingering => {}
+                Some(stored) = appends.next() => {
+                    stored?;
+                    continue;
                 }
-                Some(stored) = appends.next() => stored?,
             }
+            let now = Instant::now();
+            is_lingering = now < acks_due_at && self.state.lock().lingering_acks.is_some();
+            if is_lingering {
+                continue;
+            }
+            acks_due_at = now + ACK_INTERVAL;
+            let (batches, work) = self.take();
+            let stored = try_join_all(batches.iter().map(&append).collect::<Vec<_>>());
+            appends.push(async move {
+                let result = stored.await;
+                // A stopping broker waits until this token is dropped.
+                drop(work);
+                result.map(drop)
+            });
         }
     }
 
@@ -160,6 +181,13 @@ impl Commands {
         if state.work.is_none() {
             state.work = Some(self.service.track_connection());
             self.submitted.notify_one();
+        }
+        if let Some(acks) = state.lingering_acks {
+            let is_ack = matches!(command, Command::Session(_, Step::Acknowledge(_)));
+            state.lingering_acks = (is_ack && acks < LINGERING_ACKS_MAX).then_some(acks + 1);
+            if state.lingering_acks.is_none() {
+                self.submitted.notify_one();
+            }
         }
         let number = state.writer.push(command);
         state.charge.set(state.writer.bytes());
@@ -169,6 +197,7 @@ impl Commands {
     fn take(&self) -> (Vec<Content>, Option<TaskTrackerToken>) {
         let mut state = self.state.lock();
         state.charge.set(0);
+        state.lingering_acks = Some(0);
         (state.writer.take(), state.work.take())
     }
 }

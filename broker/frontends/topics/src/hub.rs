@@ -15,7 +15,9 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_topics::{Basis, Command, Content, Machine, NodeId, Rules};
+use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{Semaphore, watch};
 
@@ -27,6 +29,7 @@ use super::ledger::Account;
 use super::mailboxes::Mailboxes;
 use super::pacer::Activity;
 use super::quota::Offer;
+use super::skipping::Skipping;
 use super::steward::{self, Snapshots};
 use super::{Slot, TopicLog, lagging, limits, reader, refill, unavailable};
 use bellwether_frontends_common::Service;
@@ -48,6 +51,7 @@ pub(super) struct Hub {
     pub feed: Feed,
     pub full_sessions: FullSessions,
     pub propagation: tokio::sync::Mutex<Propagation>,
+    pub skipping: Skipping,
     pub snapshots: Mutex<Snapshots>,
     /// Whether the log grows faster than this hub delivers.
     pub behind: watch::Sender<bool>,
@@ -98,6 +102,7 @@ impl Hub {
             feed: Feed::default(),
             full_sessions: FullSessions::default(),
             propagation: tokio::sync::Mutex::default(),
+            skipping: Skipping::default(),
             snapshots: Mutex::default(),
             behind: watch::Sender::new(false),
             subscriptions_seen: AtomicU64::new(0),
@@ -141,6 +146,8 @@ impl Hub {
                 never = lagging::watch(self) => Ok(never),
             }
         };
+        // The set polls the upkeep's many timers only when one of them is due, not for each record.
+        let mut serving = FuturesUnordered::from_iter([serving]);
         let append = |batch: &Content| {
             // The watch for a stalled log starts here, because that log returns no record.
             self.activity.wake();
@@ -152,7 +159,7 @@ impl Hub {
         let Err(error) = tokio::select! {
             failed = reader::run(self, end) => failed,
             failed = self.commands.append_all(append) => failed,
-            failed = serving => failed,
+            failed = serving.select_next_some() => failed,
             failed = self.watch_elections(slot) => failed,
         };
         // Both the reader and the commands from before a loss fail with this code.
@@ -264,6 +271,11 @@ impl Hub {
     /// Only the reader's attach in that epoch rules out a loss that no election has recorded (G24).
     pub fn awaits_attach_in(&self, epoch: Epoch) -> bool {
         self.basis().is_some_and(|basis| basis.epoch < epoch)
+    }
+
+    /// The offset after the last record that has reached this broker.
+    pub fn received_end(&self) -> Option<u64> {
+        self.read_basis().map(|basis| basis.end.0)
     }
 
     fn basis(&self) -> Option<Basis> {
