@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bellwether_protocol::client::{DocumentVersion, RelayRequest, Request};
-use bellwether_protocol::ids::BrokerIncarnation;
+use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_routing::freshness::Declaration;
 use futures::future::join_all;
@@ -48,13 +48,29 @@ impl Relay {
         if self.propagated().contains(&key) {
             return;
         }
-        let declaration = Declaration { began: now(), is_repeat: true };
+        self.propagate_and_remember(documents, true).await;
+    }
+
+    /// Like [`Relay::propagate_with`], for a new object. Its redeclares then need not wait.
+    pub async fn propagate_new(&self, documents: Vec<DocumentVersion>) {
+        self.propagate_and_remember(documents, false).await;
+    }
+
+    async fn propagate_and_remember(&self, documents: Vec<DocumentVersion>, is_repeat: bool) {
+        let key = self.propagated().hasher().hash_one(&documents);
+        let declaration = Declaration { began: now(), is_repeat };
         self.await_peers(&RelayRequest::CatchUpOn(documents), declaration).await;
         let mut propagated = self.propagated();
         if propagated.len() >= PROPAGATED_MAX {
             propagated.clear();
         }
         propagated.insert(key);
+    }
+
+    /// Waits until `peer` has applied a topic log below `end`, or is dead. Returns whether it has.
+    /// The caller limits the time.
+    pub async fn await_topic_log(&self, peer: BrokerIncarnation, queue: QueueId, end: u64) -> bool {
+        self.ask_to_load(peer, &RelayRequest::CatchUpOnLog { queue, end }).await.is_ok()
     }
 
     fn propagated(&self) -> MutexGuard<'_, HashSet<u64>> {

@@ -5,6 +5,7 @@
 mod added_binding;
 mod announced;
 mod binding_identity;
+pub(super) mod buckets;
 pub(super) mod effective;
 pub(super) mod event_exchange;
 pub(super) mod exchange_types;
@@ -42,13 +43,14 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use bellwether_config::BrokerConfig;
-use bellwether_coordinator::coordinator::Coordinator;
+use bellwether_coordinator::coordinator::{Coordinator, Path};
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ClusterId, QueueId, StoreId};
 use bellwether_shard::publish::{PeerPort, ShardPort};
 use bellwether_shard::routing_gate::RoutingGate;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use self::buckets::KnownBuckets;
 use self::own_deletes::OwnDeletes;
 use self::tree::Tree;
 use crate::copy::MetadataCopy;
@@ -93,6 +95,9 @@ struct Shared {
     up_to_date: AtomicBool,
     /// Since when the watcher has been waiting for the coordinator.
     reading_since: Mutex<Option<Instant>>,
+    /// When the last sync began whose changes are all in the cache.
+    synced_at: Mutex<Option<Instant>>,
+    buckets: Mutex<KnownBuckets>,
     /// Lock-free copy of the tree's routing version.
     routing_version: AtomicU64,
     routing_gate: Arc<RoutingGate>,
@@ -113,8 +118,10 @@ struct Shared {
 
 /// A request from a declaration to the watcher.
 enum Command {
-    /// Read these paths, and reply once they are in the cache.
-    Refresh(Vec<bellwether_coordinator::coordinator::Path>, oneshot::Sender<()>),
+    /// Read these paths and those of all watch events so far, and reply once they are in the cache.
+    Refresh(Vec<Path>, oneshot::Sender<()>),
+    /// The same, unless the condition already holds.
+    RefreshUnless(Box<dyn Fn(&Tree) -> bool + Send + Sync>, Vec<Path>, oneshot::Sender<()>),
     /// Apply a committed write of this broker, and reply once it is in the cache.
     Written(own_write::OwnWrite, oneshot::Sender<()>),
     /// Reply once the cache routes by the binding that another broker has announced.
@@ -149,6 +156,8 @@ impl Catalog {
             complete: AtomicBool::new(false),
             up_to_date: AtomicBool::new(false),
             reading_since: Mutex::new(None),
+            synced_at: Mutex::new(None),
+            buckets: Mutex::default(),
             routing_version: AtomicU64::new(0),
             routing_gate: Arc::default(),
             is_left_behind: AtomicBool::new(false),
@@ -280,6 +289,10 @@ impl Catalog {
 impl Catalog {
     pub(super) fn tree(&self) -> RwLockReadGuard<'_, Tree> {
         self.shared.tree()
+    }
+
+    pub(super) fn buckets(&self) -> MutexGuard<'_, KnownBuckets> {
+        self.shared.buckets.lock()
     }
 
     pub(super) fn config(&self) -> &CatalogConfig {

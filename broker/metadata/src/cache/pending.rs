@@ -68,6 +68,11 @@ impl PendingReads {
     /// Makes all paths due.
     pub fn hurry(&mut self, now: Instant) {
         self.add_postponed(now);
+        self.hurry_deferred(now);
+    }
+
+    /// Makes all paths due but the postponed ones.
+    pub fn hurry_deferred(&mut self, now: Instant) {
         self.due = self.due.map(|due| due.min(now));
     }
 

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Coordinator, Path, ReadError};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_routing::freshness::GAP;
+use bellwether_protocol::names::{ExchangeName, VirtualHost};
+use bellwether_routing::freshness::{GAP, SILENT_PEER_WAIT};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::own_write::OwnWrite;
+use super::tree::Tree;
 use super::{Catalog, Command};
 
 /// Deadline of a declaration. Below the client's default of 30 s, so that the client gets the
@@ -19,7 +21,30 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay before retrying a read or checking an undecided write again.
 pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// For how long after the start of a sync the cache answers repeated declarations.
+const SYNC_LIFETIME: Duration = Duration::from_secs(1);
+
+// A delete that skips this broker is answered later than that (G29).
+const _: () = assert!(SYNC_LIFETIME.as_millis() < SILENT_PEER_WAIT.as_millis());
+
 impl Catalog {
+    /// Whether the cache may confirm that these exchanges, or a binding between them, still exist.
+    /// It has every delete that has been answered: either the delete waited until this broker had
+    /// loaded it, or it waited for longer than the last sync is old. No delete of an auto-delete
+    /// exchange waits, so those are excluded.
+    #[must_use]
+    pub fn may_confirm_redeclare(&self, host: &VirtualHost, exchanges: &[&ExchangeName]) -> bool {
+        let synced_at = *self.shared.synced_at.lock();
+        let is_recent = synced_at.is_some_and(|at| at.elapsed() < SYNC_LIFETIME);
+        if !is_recent || !self.is_connected() || !self.is_up_to_date() {
+            return false;
+        }
+        let tree = self.tree();
+        exchanges.iter().all(|name| {
+            tree.exchange_record(host, name).is_some_and(|record| !record.options.auto_delete)
+        })
+    }
+
     /// Whether a read from the coordinator has lasted 1.5 s. A peer may soon skip this broker.
     #[must_use]
     pub fn is_stuck_reading(&self) -> bool {
@@ -60,6 +85,20 @@ impl Catalog {
     pub(crate) async fn refresh_paths(&self, paths: Vec<Path>, deadline: Instant) {
         if !self.try_refresh_paths(paths, deadline).await {
             tracing::debug!("the declaration is not in the cache yet; the watch will load it");
+        }
+    }
+
+    /// Like [`Catalog::refresh_paths`], after a write of this broker. The watch usually loads a write
+    /// before it is answered, so the paths are read only unless `is_loaded` holds.
+    pub(crate) async fn load_written(
+        &self,
+        paths: Vec<Path>,
+        is_loaded: impl Fn(&Tree) -> bool + Send + Sync + 'static,
+        deadline: Instant,
+    ) {
+        let command = |reply| Command::RefreshUnless(Box::new(is_loaded), paths, reply);
+        if !self.update_cache(command, deadline).await {
+            tracing::debug!("the write is not in the cache yet; the watch will load it");
         }
     }
 

@@ -94,6 +94,11 @@ impl Catalog {
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
+        // The watch has usually reported the change by now, which saves the sync. Only what it has
+        // reported is read, because this broker's server may not have the rest yet.
+        if !is_loaded() {
+            self.refresh_paths(Vec::new(), deadline).await;
+        }
         if !is_loaded() {
             self.catch_up(deadline).await?;
         }

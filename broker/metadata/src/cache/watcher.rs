@@ -192,7 +192,8 @@ impl Watcher {
                 Some(PathKind::Deleted(id)) if self.shared.tree().tombstones.contains_key(&id) => {
                     self.pending.postpone(path, Instant::now());
                 }
-                _ => self.pending.changed(path, Instant::now()),
+                Some(_) => self.pending.changed(path, Instant::now()),
+                None => self.shared.buckets.lock().on_changed(&path),
             },
         }
     }
@@ -213,6 +214,15 @@ impl Watcher {
             Command::Refresh(paths, reply) => {
                 self.read_soon(paths);
                 self.waiting.push(reply);
+            }
+            Command::RefreshUnless(is_loaded, paths, reply) => {
+                let is_loaded = is_loaded(&self.shared.tree());
+                if is_loaded {
+                    // The requester may have timed out.
+                    let _gone = reply.send(());
+                } else {
+                    self.handle_command(Command::Refresh(paths, reply));
+                }
             }
             Command::Written(write, reply) => self.own_writes.push((write, reply)),
             Command::Announced(queue, reply) => self.announced.push(queue, reply),
@@ -237,6 +247,7 @@ impl Watcher {
     ) -> Result<(), ReadError> {
         // Requests that arrive after this point need a later sync.
         let asked = self.catching_up.len();
+        let begun = std::time::Instant::now();
         if asked > 0 {
             if self.needing_quorum > 0 {
                 session.sync().await?;
@@ -262,6 +273,9 @@ impl Watcher {
             let _gone = reply.send(());
         }
         self.needing_quorum = self.needing_quorum.saturating_sub(asked);
+        if asked > 0 && !self.needs_full_read {
+            *self.shared.synced_at.lock() = Some(begun);
+        }
         // After a gap in the watch, the cached source exchange may be long gone.
         if !self.needs_full_read && self.shared.up_to_date.load(Ordering::Acquire) {
             self.announced.answer(&self.shared.tree());
@@ -281,11 +295,14 @@ impl Watcher {
         events: &mut Events,
     ) -> Result<usize, ReadError> {
         self.apply_inputs(session, events).await?;
+        if !self.waiting.is_empty() {
+            self.pending.hurry_deferred(Instant::now());
+        }
         let (refreshed, mut left) = (self.waiting.len(), self.pending.count_due(Instant::now()));
         loop {
             let rereads = std::mem::take(&mut *self.shared.rereads.lock());
             if !rereads.is_empty() {
-                self.reread(session, rereads.into_iter().collect()).await?;
+                self.reread(session, events, rereads.into_iter().collect()).await?;
             }
             if left > 0 {
                 self.read_pending(session).await?;
@@ -446,17 +463,26 @@ impl Watcher {
 
     /// Reads the full list of live brokers.
     async fn read_brokers(&mut self, session: &Arc<dyn Coordinator>) -> Result<(), ReadError> {
+        let (live, cached) = self.list_brokers(session).await?;
+        self.read_registrations(session, live.union(&cached).cloned().collect()).await
+    }
+
+    /// The paths of the registrations in the coordinator, and of those in the cache.
+    async fn list_brokers(
+        &mut self,
+        session: &Arc<dyn Coordinator>,
+    ) -> Result<(HashSet<Path>, HashSet<Path>), ReadError> {
         let dir = paths::live_brokers();
-        let mut listed: HashSet<Path> = session
-            .children(&dir)
-            .await?
-            .iter()
-            .map(|incarnation| dir.child(incarnation))
-            .collect();
-        listed.extend(
-            self.shared.tree().brokers.keys().map(|incarnation| paths::live_broker(*incarnation)),
-        );
-        let listed: Vec<Path> = listed.into_iter().collect();
+        let live = session.children(&dir).await?.iter().map(|name| dir.child(name)).collect();
+        let cached = self.shared.tree().brokers.keys().copied().map(paths::live_broker).collect();
+        Ok((live, cached))
+    }
+
+    async fn read_registrations(
+        &mut self,
+        session: &Arc<dyn Coordinator>,
+        listed: Vec<Path>,
+    ) -> Result<(), ReadError> {
         let documents = session.read_many(&listed).await?;
         let mut changes = Changes::default();
         {
@@ -475,6 +501,7 @@ impl Watcher {
     async fn reread(
         &mut self,
         session: &Arc<dyn Coordinator>,
+        events: &mut Events,
         queues: Vec<QueueId>,
     ) -> Result<(), ReadError> {
         // The state of an ephemeral queue never changes, so the cache answers for it.
@@ -485,7 +512,7 @@ impl Watcher {
         if queues.is_empty() {
             return Ok(());
         }
-        let done = self.reread_now(session, &queues).await;
+        let done = self.reread_now(session, events, &queues).await;
         if done.is_err() {
             self.shared.rereads.lock().extend(queues);
         }
@@ -495,6 +522,7 @@ impl Watcher {
     async fn reread_now(
         &mut self,
         session: &Arc<dyn Coordinator>,
+        events: &mut Events,
         queues: &[QueueId],
     ) -> Result<(), ReadError> {
         session.sync().await?;
@@ -503,7 +531,14 @@ impl Watcher {
                 queues.iter().flat_map(|id| [paths::queue(*id), paths::queue_state(*id)]).collect();
             self.read(session, &paths, true).await?;
         }
-        self.read_brokers(session).await?;
+        // Every new queue is reread. The cached registrations are current unless a broker has come
+        // or gone, or the watch has reported a change.
+        let (live, cached) = self.list_brokers(session).await?;
+        self.drain_inputs(events);
+        let has_changed = live != cached || live.iter().any(|path| self.pending.contains(path));
+        if has_changed || self.needs_full_read {
+            self.read_registrations(session, live.union(&cached).cloned().collect()).await?;
+        }
         self.feed.send_live_brokers(&self.shared).await;
         Ok(())
     }

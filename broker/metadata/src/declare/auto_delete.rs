@@ -20,6 +20,7 @@ use super::delete::{DeleteCondition, tombstone};
 use super::queues::RACES_MAX;
 use super::writes::Decision;
 use crate::cache::refresh::REQUEST_TIMEOUT;
+use crate::cache::tree::Tree;
 
 /// Minimum queue expiry. A shorter one could elapse before the client has acted on the response to
 /// its declare.
@@ -126,21 +127,29 @@ impl Declarations {
         let is_first = |definition: &QueueDefinition| {
             definition.lifetime.auto_delete && !definition.used && definition.owner.is_none()
         };
-        if !self.catalog.tree().queue(queue).is_some_and(|(known, ..)| is_first(known)) {
-            return Ok(());
-        }
+        let mut cached = {
+            let tree = self.catalog.tree();
+            if !tree.queue(queue).is_some_and(|(known, ..)| is_first(known)) {
+                return Ok(());
+            }
+            let declared = tree.as_declared(queue).filter(|declared| is_first(declared));
+            declared.map(|it| (QueueDefinition::clone(it), tree.definition_version(queue)))
+        };
         let (deadline, path) = (Instant::now() + REQUEST_TIMEOUT, paths::queue(queue));
         for _ in 0..RACES_MAX {
-            // If the queue is gone, the caller's next step reports that.
-            let Some(document) = self.writer.read_document(&path, deadline).await? else {
-                return Ok(());
+            let (definition, version) = match cached.take() {
+                Some(cached) => cached,
+                None => match self.writer.read_document(&path, deadline).await? {
+                    Some(document) => (parse(&document)?, document.version),
+                    // The caller's next step reports that the queue is gone.
+                    None => return Ok(()),
+                },
             };
-            let definition = parse(&document)?;
             if !is_first(&definition) {
                 break;
             }
             let bytes = QueueDefinition { used: true, ..definition }.to_bytes();
-            let write = Write::Set { path: path.clone(), bytes, version: document.version };
+            let write = Write::Set { path: path.clone(), bytes, version };
             let is_noted = |session: Arc<dyn Coordinator>| {
                 let path = path.clone();
                 async move {
@@ -153,7 +162,8 @@ impl Declarations {
                 break;
             }
         }
-        self.catalog.refresh_paths(vec![path], deadline).await;
+        let is_loaded = move |tree: &Tree| tree.as_declared(queue).is_some_and(|it| it.used);
+        self.catalog.load_written(vec![path], is_loaded, deadline).await;
         Ok(())
     }
 

@@ -7,23 +7,29 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-/// Names share a fixed number of locks, so that memory does not grow with their number.
-const LOCKS: usize = 32;
+/// Names share a fixed number of locks, so that memory does not grow with their number. There
+/// are several times as many as an import has binds in flight.
+const LOCKS: usize = 1_024;
 
-/// The locks of both ends of bindings. Take the destination's first.
 #[derive(Debug, Default)]
 pub(crate) struct BindLocks {
     pub(super) destinations: NamedLocks,
-    pub(super) sources: NamedLocks,
     /// Held while an exchange's partition is created, so that the next placement sees it.
     pub(super) partitions: NamedLocks,
 }
 
-/// The locks of all queues or exchanges at one end.
-#[derive(Debug, Default)]
+/// A lock for each name.
+#[derive(Debug)]
 pub(super) struct NamedLocks {
-    locks: [Mutex<()>; LOCKS],
+    locks: Box<[Mutex<()>]>,
     hasher: RandomState,
+}
+
+impl Default for NamedLocks {
+    fn default() -> NamedLocks {
+        let locks = (0..LOCKS).map(|_| Mutex::default()).collect();
+        NamedLocks { locks, hasher: RandomState::new() }
+    }
 }
 
 /// A held lock.

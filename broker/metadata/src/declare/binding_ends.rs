@@ -135,8 +135,8 @@ pub(super) struct Ends {
 
 impl Declarations {
     /// The ends from the cache. `None` if the cache shows nothing to change, which no write would
-    /// verify, or if a durable queue's bind has to rewrite the source.
-    pub(super) fn cached_ends(&self, change: &BindingChange<'_>) -> Option<Ends> {
+    /// verify. A durable queue's first bind uses the cache only for its first attempt.
+    pub(super) fn cached_ends(&self, change: &BindingChange<'_>, is_retry: bool) -> Option<Ends> {
         let BindingChange { host, binding, .. } = *change;
         let tree = self.catalog.tree();
         let id = tree.routing.queue(host, binding.destination.queue()?)?;
@@ -144,7 +144,7 @@ impl Declarations {
         let is_usable = match destination.is_ephemeral {
             // Page 0 exists exactly as long as the queue has its name.
             true => ephemeral::broker(id) == self.catalog.me() && has_first_page(&tree, id),
-            false => destination.is_guarded_by(&binding.exchange),
+            false => !is_retry || destination.is_guarded_by(&binding.exchange),
         };
         if !is_usable || destination.is_bound == change.wanted {
             return None;

@@ -3,32 +3,31 @@
 //!
 //! A bind must conflict with a concurrent delete of its source exchange, which would otherwise leave
 //! the binding behind. It does if its page already has a binding from that exchange. Otherwise it
-//! also rewrites the exchange's document. Ephemeral queues are bound so often that these rewrites
-//! would conflict, so their binds only check the exchange's version, unless it is auto-delete.
-//! If the two documents are too large for one write, the bind also checks the version, and rewrites
-//! the source in a second write.
+//! also rewrites the exchange's document, which `bind_batch` does for many binds at once. Ephemeral
+//! queues are bound so often that their binds only check the exchange's version, unless it is
+//! auto-delete.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellwether_coordinator::coordinator::{
-    Conflict, Coordinator, Document, Path, ReadError, Version, WRITE_BYTES_MAX, Write,
+    Conflict, Coordinator, Document, Path, ReadError, Write,
 };
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{self, BINDINGS_BYTES_MAX, ExchangeRecord};
 use bellwether_protocol::client::{Binding, Destination};
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
-use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_shard::names::QueueKind;
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::Declarations;
 use super::binding_ends::{BindingsDocument, DestinationState, Ends};
-use super::exchanges::{RACES_MAX, no_such_exchange, reject_default, unreadable};
+use super::exchanges::{RACES_MAX, reject_default, unreadable};
 use super::queues::raced;
 use super::quotas::QuotaReservation;
 use super::writes::Decision;
@@ -36,7 +35,7 @@ use crate::cache::exchange_types::hash_of;
 use crate::cache::own_write::OwnWrite;
 use crate::cache::quota_usage::ObjectKind;
 use crate::cache::refresh::REQUEST_TIMEOUT;
-use crate::cache::tree::without_destination;
+use crate::cache::tree::{Tree, without_destination};
 
 /// A bind or an unbind in progress.
 pub(super) struct BindingChange<'a> {
@@ -57,6 +56,11 @@ pub(super) struct BindingChange<'a> {
 impl BindingChange<'_> {
     fn source_path(&self) -> Path {
         paths::exchange(self.host, &self.binding.exchange)
+    }
+
+    /// The documents to read again after `writes`.
+    fn involved_paths(&self, writes: &[Write]) -> Vec<Path> {
+        writes.iter().map(|write| write.path().clone()).chain(self.exchange_paths()).collect()
     }
 
     /// The exchanges that the cache needs in order to route by the binding.
@@ -118,17 +122,11 @@ impl Declarations {
             is_queued,
             reservation: None,
         };
-        let (mut source_turn, mut last, mut repeats) = (None, None, 0);
+        let (mut last, mut repeats) = (None, 0);
         while repeats < RACES_MAX && Instant::now() < deadline {
-            let ends = match self.cached_ends(&change) {
+            let ends = match self.cached_ends(&change, last.is_some()) {
                 Some(ends) => ends,
-                None => {
-                    if wanted && source_turn.is_none() {
-                        let source = (host, &binding.exchange);
-                        source_turn = Some(locks.sources.lock(source, deadline).await?);
-                    }
-                    self.read_ends(&change).await?
-                }
+                None => self.read_ends(&change).await?,
             };
             // An attempt that lost to another change of the destination does not count, because a
             // burst through another broker can win many times in a row.
@@ -180,19 +178,18 @@ impl Declarations {
             end.document.retain(|other| *other != change.stored);
         }
         let mut writes = destination_steps(change, &mut end)?;
-        let mut is_deferred = false;
-        if change.wanted && !is_guarded {
-            is_deferred = add_source_step(&mut writes, &source_path, source, source_version, &end);
-        } else if change.wanted && end.is_ephemeral {
-            // The page's other bindings may be left from an exchange that is being deleted.
+        let rewrites_source =
+            change.wanted && !is_guarded && (!end.is_ephemeral || source.options.auto_delete);
+        if change.wanted && end.is_ephemeral && !rewrites_source {
+            // Even the page's other bindings may be left from an exchange that is being deleted.
             writes.push(Write::Check { path: source_path, version: source_version });
         }
-        let is_done = self.write_change(change, writes, &end, is_cached).await?;
+        let is_done = match rewrites_source {
+            true => self.write_first_bind(change, writes, &end).await?,
+            false => self.write_change(change, writes, &end, is_cached).await?,
+        };
         if is_done {
             self.catalog.report_binding(change.host, change.binding, change.wanted);
-        }
-        if is_done && is_deferred {
-            self.rewrite_source(change.host, &change.binding.exchange, deadline).await?;
         }
         Ok(is_done)
     }
@@ -211,6 +208,38 @@ impl Declarations {
         Ok(())
     }
 
+    /// Like [`Declarations::write_change`], for a bind that rewrites its source.
+    async fn write_first_bind(
+        &self,
+        change: &BindingChange<'_>,
+        writes: Vec<Write>,
+        end: &DestinationState,
+    ) -> Result<bool, ErrorBody> {
+        let BindingChange { host, binding, deadline, .. } = *change;
+        let involved = change.involved_paths(&writes);
+        let (decision, source_version) =
+            self.write_with_source(host, binding, writes, deadline).await?;
+        match decision {
+            Decision::Done => {
+                let source = (host.clone(), binding.exchange.clone());
+                let binding = binding.clone();
+                let is_loaded = move |tree: &Tree| {
+                    let cached = tree.exchanges.get(&source);
+                    cached.is_some_and(|(_, version)| *version > source_version)
+                        && tree.has_binding(&source.0, &binding)
+                };
+                self.catalog.load_written(involved, is_loaded, deadline).await;
+            }
+            Decision::Refused { index: 0, conflict: Conflict::Missing }
+                if end.version.is_none() =>
+            {
+                self.writer.create_parents(std::slice::from_ref(&end.path)).await?;
+            }
+            Decision::Refused { .. } => self.catalog.refresh_paths(involved, deadline).await,
+        }
+        Ok(decision == Decision::Done)
+    }
+
     /// Sends the write and updates the cache. Returns `false` if the write was refused.
     async fn write_change(
         &self,
@@ -223,8 +252,7 @@ impl Declarations {
         // A queued change reads its result back. Back-to-back writes would otherwise starve other
         // brokers, which need a read between two attempts.
         let own_write = (is_cached && !change.is_queued).then(|| self.own_page_write(&writes, end));
-        let mut involved: Vec<Path> = writes.iter().map(|write| write.path().clone()).collect();
-        involved.extend(change.exchange_paths());
+        let involved = change.involved_paths(&writes);
         let is_done = |session: Arc<dyn Coordinator>| {
             was_undecided.store(true, Ordering::Relaxed);
             async move { Ok(holds(&*session, &end.path, &change.stored).await? == change.wanted) }
@@ -259,30 +287,6 @@ impl Declarations {
         let is_alone = others.iter().all(|step| matches!(step, Write::Check { .. }));
         is_alone.then(|| OwnWrite::new(&self.catalog.tree(), vec![(path.clone(), Some(document))]))
     }
-
-    /// The second write of a large bind. From then on, a delete of the exchange that did not see the
-    /// binding fails its version check.
-    async fn rewrite_source(
-        &self,
-        host: &VirtualHost,
-        name: &ExchangeName,
-        deadline: Instant,
-    ) -> Result<(), ErrorBody> {
-        // The binding exists by now, unless it was deleted with its exchange (G11).
-        let unknown = |error| ErrorBody { outcome: Outcome::Unknown, ..error };
-        let path = &paths::exchange(host, name);
-        for _ in 0..RACES_MAX {
-            let found = self.read_exchange(path, deadline).await.map_err(unknown)?;
-            let (source, version) = found.ok_or_else(|| no_such_exchange(host, name))?;
-            let writes = vec![source_write(path, source, version, false)];
-            // Rewriting twice is harmless, so an undecided write is simply repeated.
-            let decided = self.writer.decide_once(writes, deadline, |_| async { Ok(false) }).await;
-            if decided.map_err(unknown)? == Some(Decision::Done) {
-                return Ok(());
-            }
-        }
-        Err(unknown(raced()))
-    }
 }
 
 /// The step that writes the destination's document, followed by its other steps.
@@ -297,39 +301,6 @@ fn destination_steps(
     }];
     steps.append(&mut end.steps);
     Ok(steps)
-}
-
-/// Adds [`source_write`] to a bind's `writes`, or only a version check if it does not fit. Returns
-/// whether the source still has to be rewritten.
-fn add_source_step(
-    writes: &mut Vec<Write>,
-    path: &Path,
-    source: ExchangeRecord,
-    version: Version,
-    end: &DestinationState,
-) -> bool {
-    writes.push(source_write(path, source, version, end.is_ephemeral));
-    let is_too_large = Write::total_bytes(writes) > WRITE_BYTES_MAX;
-    if is_too_large {
-        writes.pop();
-        writes.push(Write::Check { path: path.clone(), version });
-    }
-    is_too_large
-}
-
-/// The step of a bind that fails if the source exchange has changed or been deleted.
-fn source_write(
-    path: &Path,
-    mut source: ExchangeRecord,
-    version: Version,
-    to_ephemeral: bool,
-) -> Write {
-    let path = path.clone();
-    if to_ephemeral && !source.options.auto_delete {
-        return Write::Check { path, version };
-    }
-    source.used |= source.options.auto_delete;
-    Write::Set { path, bytes: source.to_bytes(), version }
 }
 
 /// Rejects a binding of the default exchange.
@@ -399,7 +370,8 @@ pub(crate) fn destination_kind(destination: &Destination) -> &'static str {
     }
 }
 
-async fn holds(
+/// Whether the document at `path` has the binding.
+pub(super) async fn holds(
     session: &dyn Coordinator,
     path: &Path,
     binding: &records::Binding,

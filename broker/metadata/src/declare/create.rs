@@ -28,6 +28,7 @@ use super::{Declarations, deduplication, delay_queues, groups, queue_limits, str
 use crate::cache::exchange_types::{has_delay_queue, is_delayed};
 use crate::cache::quota_usage::ObjectKind;
 use crate::cache::refresh::REQUEST_TIMEOUT;
+use crate::cache::tree::Tree;
 
 impl Declarations {
     /// Creates a queue unless one has that name. Returns the queue as declared, and whether this
@@ -108,7 +109,13 @@ impl Declarations {
             let written = writes.iter().rev().map(|write| write.path().clone()).collect();
             match self.writer.decide(writes, deadline, is_there).await? {
                 Decision::Done => {
-                    self.catalog.refresh_paths(written, deadline).await;
+                    let (key, own) = ((host.clone(), name.clone()), record.clone());
+                    let is_loaded = move |tree: &Tree| {
+                        let cached = tree.exchanges.get(&key);
+                        !has_delay_queue(own.amqp.as_ref())
+                            && cached.is_some_and(|(cached, _)| *cached == own)
+                    };
+                    self.catalog.load_written(written, is_loaded, deadline).await;
                     self.catalog.report_new_exchange(host, name, &record);
                     // If the response was lost, another client's write may be the one that applied.
                     let found = self.catalog.find_exchange(host, name);

@@ -29,6 +29,7 @@ use super::queues::{RACES_MAX, create, raced};
 use super::tombstones::KnownStores;
 use super::writes::Decision;
 use crate::cache::refresh::{REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
+use crate::cache::tree::Tree;
 
 /// The condition under which a queue is deleted.
 #[derive(Clone, Copy, Debug)]
@@ -212,9 +213,9 @@ impl Declarations {
         if decided == Ok(Deletion::Done) {
             info!(queue = %tombstone.name, queue.id = %queue, "queue deleted");
             let name = paths::name(&tombstone.virtual_host, &tombstone.name);
-            self.catalog
-                .refresh_paths(vec![paths::deleted(queue), name], Instant::now() + REQUEST_TIMEOUT)
-                .await;
+            let written = vec![paths::deleted(queue), name];
+            let is_loaded = move |tree: &Tree| tree.tombstones.contains_key(&queue);
+            self.catalog.load_written(written, is_loaded, Instant::now() + REQUEST_TIMEOUT).await;
             // Before the response, so that the client finds its auto-delete exchanges gone.
             self.delete_unbound(&tombstone.virtual_host, sources).await;
         }

@@ -3,6 +3,7 @@
 //! and unclean elections) and the upkeep of tombstones are here too.
 
 mod auto_delete;
+mod bind_batch;
 mod bind_locks;
 mod binding_ends;
 mod binding_pages;
@@ -84,7 +85,9 @@ pub struct Declarations {
 struct WriteState {
     declarations_in_flight: quotas::DeclarationsInFlight,
     refused_by_quota: Counter,
+    placements_in_flight: placement::PlacementsInFlight,
     bind_locks: bind_locks::BindLocks,
+    bind_batches: bind_batch::BindBatches,
     deferred_creates: deferred_create::DeferredCreates,
     deferred_deletes: deferred_delete::DeferredDeletes,
     ephemeral_deletes: ephemeral::EphemeralDeletes,

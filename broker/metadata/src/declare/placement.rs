@@ -1,5 +1,6 @@
 //! Replica placement for a new queue, and the warnings and errors for too few brokers.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bellwether_coordinator::placement::place_among;
@@ -11,6 +12,7 @@ use bellwether_protocol::client::QueueOptions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, Epoch, Member, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
+use parking_lot::Mutex;
 
 use super::{Declarations, queue_limits};
 use crate::cache::tree::{PlacementCandidates, Tree};
@@ -21,6 +23,41 @@ pub struct Plan {
     pub definition: QueueDefinition,
     pub state: QueueState,
     pub warning: Option<String>,
+}
+
+/// The replica sets of the queues that this broker is creating. Without them, all queues that are
+/// declared at once would choose the same least loaded brokers.
+#[derive(Default)]
+pub(super) struct PlacementsInFlight(Mutex<HashMap<QueueId, Vec<BrokerId>>>);
+
+/// Counts a placement until it is dropped.
+pub(super) struct PlacementInFlight<'a> {
+    all: &'a PlacementsInFlight,
+    queue: QueueId,
+}
+
+impl PlacementsInFlight {
+    pub fn add(&self, queue: QueueId, state: &QueueState) -> PlacementInFlight<'_> {
+        self.0.lock().insert(queue, state.replicas.clone());
+        PlacementInFlight { all: self, queue }
+    }
+
+    /// Adds the queues that `tree` does not count yet to the brokers' loads.
+    fn count_in(&self, candidates: &mut PlacementCandidates, tree: &Tree) {
+        let in_flight = self.0.lock();
+        for (_, replicas) in in_flight.iter().filter(|(queue, _)| tree.queue(**queue).is_none()) {
+            for load in &mut candidates.brokers {
+                load.replicas += u32::from(replicas.contains(&load.broker));
+                load.leaders += u32::from(replicas.first() == Some(&load.broker));
+            }
+        }
+    }
+}
+
+impl Drop for PlacementInFlight<'_> {
+    fn drop(&mut self) {
+        self.all.0.lock().remove(&self.queue);
+    }
 }
 
 impl Declarations {
@@ -38,7 +75,8 @@ impl Declarations {
         options: &QueueOptions,
     ) -> Result<Plan, ErrorBody> {
         let tree = self.catalog.tree();
-        let candidates = tree.placement_candidates(&self.state.short_of_space.load());
+        let mut candidates = tree.placement_candidates(&self.state.short_of_space.load());
+        self.state.placements_in_flight.count_in(&mut candidates, &tree);
         let siblings = tree.sibling_replicas(id, host, name);
         let definition = definition(id, host, name, options);
         let mut effective = definition.clone();

@@ -25,6 +25,7 @@ use super::writes::Decision;
 use super::{Declarations, auto_delete, queue_limits};
 use crate::cache::quota_usage::ObjectKind;
 use crate::cache::refresh::REQUEST_TIMEOUT;
+use crate::cache::tree::Tree;
 use crate::report::listings::summary;
 
 /// Maximum number of attempts at a contended declaration. Each retry means that another client made
@@ -132,6 +133,7 @@ impl Declarations {
     ) -> Result<Option<Decision>, ErrorBody> {
         let QueueDefinition { queue: id, virtual_host: host, name, .. } = &plan.definition;
         let (id, name_path) = (*id, paths::name(host, name));
+        let _in_flight = self.state.placements_in_flight.add(id, &plan.state);
         let absent_stores = self.absent_stores(deadline).await?;
         let definition = QueueDefinition { absent_stores, ..plan.definition.clone() };
         let writes = vec![
@@ -159,7 +161,11 @@ impl Declarations {
                 "queue declared"
             );
             let written = vec![paths::queue(id), paths::queue_state(id), name_path];
-            self.catalog.refresh_paths(written, deadline).await;
+            let named = (host.clone(), name.clone());
+            let is_loaded = move |tree: &Tree| {
+                tree.queue(id).is_some() && tree.routing.queue(&named.0, &named.1) == Some(id)
+            };
+            self.catalog.load_written(written, is_loaded, deadline).await;
             self.catalog.report_new_queue(&definition, &plan.state.replicas);
         }
         Ok(decision)

@@ -4,13 +4,21 @@
 use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{
-    Conflict, Coordinator, Document, Path, ReadError, Write, WriteError,
+    Conflict, Coordinator, Document, Path, ReadError, WRITE_BYTES_MAX, Write, WriteError,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::queues::create;
 use crate::cache::Catalog;
 use crate::cache::refresh::{RETRY_DELAY, unavailable};
+
+/// How often a write is sent with the buckets that seem to be missing. Each refusal corrects one.
+const BUCKET_ATTEMPTS_MAX: usize = 8;
+
+/// Room for the steps that the session adds to a write.
+const ADDED_BYTES_MAX: usize = 1_000;
 
 /// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,8 +111,46 @@ impl Writer {
         }
     }
 
-    /// Makes one attempt. `None` if there was no answer.
+    /// Makes one attempt, which also creates the missing buckets of new documents. `None` if there
+    /// was no answer. A virtual host's directories are left to the caller, because creating them
+    /// could undo its deletion (G8).
     async fn send(
+        &self,
+        sent: bool,
+        writes: Vec<Write>,
+        deadline: Instant,
+    ) -> Result<Option<Decision>, ErrorBody> {
+        for _ in 0..BUCKET_ATTEMPTS_MAX {
+            let buckets = self.catalog.buckets().missing_for(&writes);
+            let creates = buckets.iter().map(|bucket| create(bucket, Bytes::new()));
+            let steps: Vec<Write> = creates.chain(writes.iter().cloned()).collect();
+            if Write::total_bytes(&steps) + ADDED_BYTES_MAX > WRITE_BYTES_MAX {
+                break;
+            }
+            let decision = self.send_steps(sent, steps, deadline).await?;
+            let mut known = self.catalog.buckets();
+            let Some(Decision::Refused { index, conflict }) = decision else {
+                if decision == Some(Decision::Done) {
+                    buckets.iter().for_each(|bucket| known.insert(bucket));
+                }
+                return Ok(decision);
+            };
+            match index.checked_sub(buckets.len()) {
+                None if conflict == Conflict::Exists => known.insert(&buckets[index]),
+                // The bucket's directory is missing too.
+                None => break,
+                Some(index) => {
+                    let lacks_parent = writes.get(index).filter(|_| conflict == Conflict::Missing);
+                    if !lacks_parent.is_some_and(|step| known.remove_bucket_of(step)) {
+                        return Ok(Some(Decision::Refused { index, conflict }));
+                    }
+                }
+            }
+        }
+        self.send_steps(sent, writes, deadline).await
+    }
+
+    async fn send_steps(
         &self,
         sent: bool,
         writes: Vec<Write>,
@@ -221,10 +267,63 @@ impl Writer {
 }
 
 /// The error for a write that was sent but not decided in time.
-fn timed_out() -> ErrorBody {
+pub(super) fn timed_out() -> ErrorBody {
     ErrorBody::unknown(
         ErrorCode::TimedOut,
         "the connection to the coordinator was lost during the request, so it may or may not have \
          been applied: check, or repeat the request",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_coordinator::coordinator::Version;
+    use bellwether_coordinator::paths;
+    use bellwether_protocol::ids::QueueId;
+    use bellwether_protocol::names::VirtualHost;
+
+    use super::*;
+    use crate::test_support::{TEST_TIMEOUT, TestBroker, queue};
+
+    async fn decide(world: &TestBroker, writes: Vec<Write>) -> Decision {
+        let (writer, deadline) = (&world.declarations.writer, Instant::now() + TEST_TIMEOUT);
+        writer.decide(writes, deadline, |_| async { Ok(false) }).await.unwrap()
+    }
+
+    /// Documents in one bucket.
+    fn page(number: u8) -> Path {
+        paths::bindings_page(QueueId(uuid::Uuid::from_u128(1)), number)
+    }
+
+    #[tokio::test]
+    async fn bucket_is_created_with_its_document_or_not_at_all() {
+        let world = TestBroker::without_watcher().await;
+        let new = create(&page(0), Bytes::new());
+        let failing = Write::Check { path: page(1), version: Version(0) };
+        let refused = decide(&world, vec![new.clone(), failing]).await;
+        assert_eq!(refused, Decision::Refused { index: 1, conflict: Conflict::Missing });
+        assert_eq!(world.session.children(&paths::all_bindings()).await.unwrap(), [""; 0]);
+        assert_eq!(decide(&world, vec![new]).await, Decision::Done);
+    }
+
+    #[tokio::test]
+    async fn wrong_hints_about_a_bucket_are_corrected() {
+        let world = TestBroker::without_watcher().await;
+        let bucket = page(0).parent().unwrap();
+        world.session.make_parents(&bucket).await.unwrap();
+        assert_eq!(decide(&world, vec![create(&page(0), Bytes::new())]).await, Decision::Done);
+        let deletes = [page(0), bucket].map(|path| Write::Delete { path, version: None });
+        world.session.write(deletes.into()).await.unwrap();
+        assert_eq!(decide(&world, vec![create(&page(1), Bytes::new())]).await, Decision::Done);
+    }
+
+    /// Guarantee G8: the virtual host may have been deleted since the declaration began.
+    #[tokio::test]
+    async fn directory_of_a_virtual_host_is_left_to_the_caller() {
+        let world = TestBroker::without_watcher().await;
+        let name = paths::name(&VirtualHost::new("shop").unwrap(), &queue("orders"));
+        let refused = decide(&world, vec![create(&name, Bytes::new())]).await;
+        assert_eq!(refused, Decision::Refused { index: 0, conflict: Conflict::Missing });
+        assert_eq!(world.session.children(&paths::names()).await.unwrap(), [""; 0]);
+    }
 }

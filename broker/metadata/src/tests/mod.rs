@@ -24,6 +24,7 @@ use super::session::IncarnationSession;
 use super::test_support::*;
 use super::*;
 
+mod bind_batches;
 mod binding_identity;
 mod binding_pages;
 mod clock_voters;

@@ -81,6 +81,8 @@ async fn redeclare_through_a_lagging_broker_restores_what_was_deleted() -> Resul
     let mut lagging = connect(&mut cluster, 1).await?;
     let mut other = connect(&mut cluster, 2).await?;
     declare_topology(&mut other).await?;
+    // From its sync on, broker 1 answers redeclares from its cache for a second.
+    declare_topology(&mut lagging).await?;
     let network = cluster.network()?;
     let hold = |held| {
         let is_server = |station| matches!(station, Station::Server(_));

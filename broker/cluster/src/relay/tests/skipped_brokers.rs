@@ -69,6 +69,21 @@ async fn redeclare_waits_once_for_each_version() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn redeclare_of_an_object_that_this_broker_has_created_asks_no_peer() {
+    let mut fixture = Fixture::new();
+    let created = fixture.spawn(|relay| async move { relay.propagate_new(versions(1)).await });
+    let mut peers = [fixture.accept(2).await, fixture.accept(3).await];
+    for peer in &mut peers {
+        assert!(!created.is_finished());
+        peer.answer(Response::Done).await;
+    }
+    created.await.unwrap();
+    let started = Instant::now();
+    fixture.relay.propagate_once(versions(1)).await;
+    assert_eq!(started.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn redeclares_of_many_objects_wait_once_for_a_silent_broker() {
     let fixture = with_firewall();
     let started = Instant::now();

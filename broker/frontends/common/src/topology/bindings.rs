@@ -63,7 +63,11 @@ impl Client {
             self.finish_create(queue, Some(&binding)).await?;
         }
         if catalog.has_binding(&self.host, &binding) {
-            self.ensure_current().await?;
+            let mut exchanges = vec![&binding.exchange];
+            if let Destination::Exchange(destination) = &binding.destination {
+                exchanges.push(destination);
+            }
+            self.ensure_current(&exchanges).await?;
         }
         if !catalog.has_binding(&self.host, &binding) {
             return admitted

@@ -34,7 +34,7 @@ impl Client {
         if built_in_exchange(&name).is_none()
             && self.service.catalog.find_exchange(&self.host, &name).is_some()
         {
-            self.ensure_current().await?;
+            self.ensure_current(&[&name]).await?;
             self.service.topology.confirm_exchange(&self.host, &name).await;
         }
         let found = self.find_exchange(&name).await?;
@@ -69,7 +69,7 @@ impl Client {
             cached.is_some_and(|found| check(&found).is_ok())
         };
         if is_cached() {
-            self.ensure_current().await?;
+            self.ensure_current(&[&name]).await?;
         } else if options.auto_delete {
             // A user who may only redeclare must find an exchange that was created again just now.
             self.catch_up().await;

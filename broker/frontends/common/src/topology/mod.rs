@@ -21,7 +21,7 @@ use bellwether_cluster::relay::InboxBudget;
 use bellwether_protocol::client::{Binding, Request};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
-use bellwether_protocol::names::{QueueName, RoutingKey, VirtualHost};
+use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 use bellwether_protocol::partitions::next_rank;
 use bellwether_protocol::topic_log::session_of_queue;
 use bellwether_shard::names::QueueKind;
@@ -149,10 +149,14 @@ impl Client {
         }
     }
 
-    /// Makes the cache fit to answer that something exists already (G11). A delete does not wait for
-    /// a broker that is paused or cut off, so that broker's cache may still hold the object.
-    async fn ensure_current(&self) -> Result<(), Exception> {
+    /// Makes the cache fit to answer that these exchanges, or a binding between them, exist already
+    /// (G11). A delete skips a broker that is paused or cut off, so that broker's cache may still
+    /// hold the object.
+    async fn ensure_current(&self, exchanges: &[&ExchangeName]) -> Result<(), Exception> {
         let Service { catalog, relay, .. } = &*self.service;
+        if catalog.may_confirm_redeclare(&self.host, exchanges) {
+            return Ok(());
+        }
         let attempt = || async move {
             let deadline = Instant::now() + CATCH_UP_TIMEOUT;
             if catalog.is_connected() && catalog.catch_up(deadline).await.is_ok() {

@@ -78,7 +78,7 @@ impl Topology {
     ) -> Result<(), ErrorBody> {
         let declaration = || self.declarations.declare_exchange(host, name, options.clone());
         if let ((), Source::Coordinator) = self.declare(declaration).await? {
-            self.propagate_versions(self.catalog().exchange_versions(host, name)).await;
+            self.propagate_new(self.catalog().exchange_versions(host, name)).await;
         }
         Ok(())
     }
@@ -95,7 +95,7 @@ impl Topology {
             || self.declarations.create_exchange(host, name, options.clone(), amqp.clone());
         let (options, amqp, _) = self.retry(create).await?;
         // Another exchange may already name this one as its alternate.
-        self.propagate_versions(self.catalog().exchange_versions(host, name)).await;
+        self.propagate_new(self.catalog().exchange_versions(host, name)).await;
         Ok((options, amqp))
     }
 
@@ -116,7 +116,7 @@ impl Topology {
             || self.declarations.create_exchange(host, name, options.clone(), durable.clone());
         let (_, _, is_new) = Box::pin(self.retry(create)).await?;
         if is_new {
-            self.propagate_versions(self.catalog().exchange_versions(host, name)).await;
+            self.propagate_new(self.catalog().exchange_versions(host, name)).await;
         }
         Ok(())
     }
@@ -134,9 +134,12 @@ impl Topology {
         }
         self.flush_deferred().await;
         let unless = if if_unused { Unless::Used } else { Unless::Nothing };
-        self.retry(|| self.declarations.delete_exchange(host, name, unless)).await?;
-        self.propagate().await;
-        Ok(())
+        let deleted = self.retry(|| self.declarations.delete_exchange(host, name, unless)).await;
+        // If another client has just deleted it, a peer may still confirm a redeclare.
+        if deleted.as_ref().err().is_none_or(|error| error.code == ErrorCode::NoSuchExchange) {
+            self.propagate().await;
+        }
+        deleted
     }
 
     /// Declares a queue as the native protocol does, which refuses one with other options.
@@ -150,7 +153,7 @@ impl Topology {
             self.declare(|| self.declarations.declare_queue(host, name, options.clone())).await?;
         if matches!(response, Response::Declared { created: true, .. }) {
             // Another broker may still route the name to a queue that has ended.
-            self.propagate_versions(self.catalog().queue_versions(host, name)).await;
+            self.propagate_new(self.catalog().queue_versions(host, name)).await;
         } else {
             self.confirm_queue(host, name).await;
         }
@@ -202,7 +205,7 @@ impl Topology {
         }
         if may_be_new && !is_server_named {
             // Another broker may still route the name to a queue that has ended.
-            self.propagate_versions(self.catalog().queue_versions(host, name)).await;
+            self.propagate_new(self.catalog().queue_versions(host, name)).await;
         } else if !is_server_named {
             self.confirm_queue(host, name).await;
         }
@@ -290,6 +293,13 @@ impl Topology {
     async fn propagate_versions(&self, documents: Vec<DocumentVersion>) {
         if let Some(relay) = &self.relay {
             Box::pin(relay.propagate_with(&RelayRequest::CatchUpOn(documents))).await;
+        }
+    }
+
+    /// Like [`Topology::propagate_versions`], for an object that clients may redeclare.
+    async fn propagate_new(&self, documents: Vec<DocumentVersion>) {
+        if let Some(relay) = &self.relay {
+            Box::pin(relay.propagate_new(documents)).await;
         }
     }
 

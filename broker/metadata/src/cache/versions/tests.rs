@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use bellwether_protocol::client::ExchangeKind;
+use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
 use bellwether_protocol::names::RoutingKey;
 use futures::FutureExt;
 
@@ -87,4 +87,42 @@ async fn peer_whose_events_are_delayed_answers_only_after_loading_the_binding() 
     declarer.faults().resume_changes();
     peer.catalog.load_versions(versions, deadline()).await.unwrap();
     assert!(peer.catalog.has_binding(&host(), &binding("second")));
+}
+
+#[tokio::test]
+async fn peer_loads_a_reported_binding_without_a_sync() {
+    let (declarer, peer) = cluster().await;
+    let synced_at = *peer.catalog.shared.synced_at.lock();
+    let mut events = peer.session.watch(&[paths::all_bindings()]).await.unwrap();
+    declarer.declarations.bind(&host(), &binding("second")).await.unwrap();
+    events.recv().await.unwrap();
+    let versions = declarer.catalog.binding_versions(&host(), &binding("second"));
+    peer.catalog.load_versions(versions, deadline()).await.unwrap();
+    assert!(peer.catalog.has_binding(&host(), &binding("second")));
+    assert_eq!(*peer.catalog.shared.synced_at.lock(), synced_at);
+}
+
+/// Guarantee G29: a delete that skips this broker is answered after 2 s.
+#[tokio::test]
+async fn cache_confirms_a_redeclare_only_for_a_second_after_a_sync_has_begun() {
+    let (declarer, peer) = cluster().await;
+    let passing = ExchangeName::new("passing").unwrap();
+    let options = ExchangeOptions { auto_delete: true, ..ExchangeKind::Direct.into() };
+    declarer.declarations.declare_exchange(&host(), &passing, options).await.unwrap();
+    let asked_at = std::time::Instant::now();
+    peer.catalog.catch_up(deadline()).await.unwrap();
+    let synced_at = &peer.catalog.shared.synced_at;
+    assert!(synced_at.lock().is_some_and(|at| at >= asked_at));
+
+    let confirms = |began, exchanges: &[&ExchangeName]| {
+        *synced_at.lock() = Some(began);
+        peer.catalog.may_confirm_redeclare(&host(), exchanges)
+    };
+    // A time in the future stays recent, however slowly this test runs.
+    let recently = asked_at + TEST_TIMEOUT;
+    assert!(confirms(recently, &[&source()]));
+    assert!(!confirms(recently, &[&source(), &passing]));
+    assert!(!confirms(asked_at.checked_sub(Duration::from_secs(1)).unwrap(), &[&source()]));
+    peer.set_connected(false);
+    assert!(!confirms(recently, &[&source()]));
 }

@@ -10,6 +10,7 @@ use futures::future::try_join_all;
 use tracing::debug;
 
 use super::{Events, READS_MAX, Watcher};
+use crate::cache::Shared;
 use crate::cache::tree::existence_path;
 
 /// Child lists per pipelined read.
@@ -23,6 +24,7 @@ impl Watcher {
         events: &mut Events,
     ) -> Result<(), ReadError> {
         self.shared.tree_mut().updates.record_gap();
+        self.shared.buckets.lock().clear();
         session.sync().await?;
         let mut listed = HashSet::new();
         // The format precedes the queues, because it decides what their elections record (G24).
@@ -39,7 +41,7 @@ impl Watcher {
             let hosts = session.children(&dir).await?.iter().map(|host| dir.child(host)).collect();
             self.read_listed(session, events, hosts, &mut listed).await?;
         }
-        let queues = grandchildren(session, paths::queues()).await?;
+        let queues = grandchildren(&self.shared, session, paths::queues()).await?;
         // Local queues first, because they may need an election.
         let (here, elsewhere): (Vec<&Path>, Vec<&Path>) =
             queues.iter().partition(|path| match paths::parse(path) {
@@ -54,13 +56,13 @@ impl Watcher {
         self.read_listed(session, events, states, &mut listed).await?;
         for dir in [paths::exchanges(), paths::names()] {
             for host in session.children(&dir).await? {
-                let named = grandchildren(session, dir.child(&host)).await?;
+                let named = grandchildren(&self.shared, session, dir.child(&host)).await?;
                 self.read_listed(session, events, named, &mut listed).await?;
             }
         }
-        let bindings = grandchildren(session, paths::all_bindings()).await?;
+        let bindings = grandchildren(&self.shared, session, paths::all_bindings()).await?;
         self.read_listed(session, events, bindings, &mut listed).await?;
-        let tombstones = grandchildren(session, paths::all_deleted()).await?;
+        let tombstones = grandchildren(&self.shared, session, paths::all_deleted()).await?;
         self.read_listed(session, events, tombstones, &mut listed).await?;
         for dir in [paths::all_drained(), paths::all_stores()] {
             let of_brokers = session.children(&dir).await?;
@@ -122,10 +124,17 @@ impl Watcher {
     }
 }
 
-/// The documents two levels below a directory whose children are hash buckets.
-async fn grandchildren(session: &Arc<dyn Coordinator>, dir: Path) -> Result<Vec<Path>, ReadError> {
+/// The documents two levels below a directory whose children are hash buckets. Records the buckets.
+async fn grandchildren(
+    shared: &Shared,
+    session: &Arc<dyn Coordinator>,
+    dir: Path,
+) -> Result<Vec<Path>, ReadError> {
     let buckets: Vec<Path> =
         session.children(&dir).await?.iter().map(|bucket| dir.child(bucket)).collect();
+    for bucket in &buckets {
+        shared.buckets.lock().insert(bucket);
+    }
     let mut found = Vec::new();
     for buckets in buckets.chunks(LISTS_MAX) {
         let lists = try_join_all(buckets.iter().map(|bucket| session.children(bucket))).await?;

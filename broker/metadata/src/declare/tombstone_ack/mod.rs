@@ -1,8 +1,9 @@
 //! Tombstone acknowledgement. A broker removes its store from a deleted queue's tombstone only once
 //! the removal of its replica is durable, so a power loss at any point is safe. Work interrupted by
-//! a crash resumes at the next start, which reads all tombstones. Acknowledgements are pipelined,
-//! and each is a compare-and-set because other brokers update the same documents. Brokers take
-//! turns in order of their ids: if all n wrote at once, a tombstone would cost n²/2 writes.
+//! a crash resumes at the next start, which reads all tombstones. Acknowledgements gather briefly
+//! and share a write. Each is a compare-and-set because other brokers update the same documents.
+//! Brokers take turns in order of their ids: if all n wrote at once, a tombstone would cost n²/2
+//! writes.
 //!
 //! The deleting broker acknowledges only once it knows the delete's outcome, since the tombstone is
 //! its proof.
@@ -13,7 +14,9 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_coordinator::coordinator::{Coordinator, Document, Path, Write};
+use bellwether_coordinator::coordinator::{
+    Conflict, Coordinator, Document, Path, Write, WriteError,
+};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::TombstoneRecord;
 use bellwether_coordinator::tombstone::{TombstoneUpdate, acknowledge, matches_store};
@@ -31,6 +34,9 @@ use crate::cache::Catalog;
 /// Tombstones per batch: enough to hide round trips, and below a session's limit on outstanding
 /// requests.
 pub(super) const BATCH: usize = 256;
+
+/// How long the oldest tombstone waits for others that can share its write.
+const GATHER: Duration = Duration::from_millis(200);
 
 /// How long a broker waits for each live broker with a lower id: enough for a read and a write.
 const TURN: Duration = Duration::from_millis(25);
@@ -108,9 +114,11 @@ enum Round {
 
 async fn round(catalog: &Catalog, acks: &TombstoneAcks) -> Round {
     let delay = turn_delay(catalog);
-    let batch = due_acks(catalog, acks, delay);
+    let next = || acks.told.lock().oldest().map(|at| at + GATHER + delay);
+    let is_due = next().is_some_and(|due| due <= Instant::now());
+    let batch = if is_due { due_acks(catalog, acks, delay) } else { Vec::new() };
     if batch.is_empty() {
-        return acks.told.lock().oldest().map_or(Round::Idle, |at| Round::NotDue(at + delay));
+        return next().map_or(Round::Idle, Round::NotDue);
     }
     let settled: HashSet<QueueId> =
         acknowledge_all(catalog, acks, &batch).await.into_iter().collect();
@@ -177,7 +185,7 @@ async fn durably_gone(catalog: &Catalog, queues: Vec<QueueId>) -> Vec<QueueId> {
     gone
 }
 
-/// Applies `update` to these tombstones with pipelined writes. Returns those that are now up to
+/// Applies `update` to these tombstones in as few writes as possible. Returns those that are now up to
 /// date. Conflicts and undecided writes are left for a later round.
 pub(super) async fn rewrite(
     session: &Arc<dyn Coordinator>,
@@ -192,17 +200,42 @@ pub(super) async fn rewrite(
             return Vec::new();
         }
     };
-    let writes = queues.iter().zip(all).zip(documents).map(|((queue, path), document)| {
-        let write = next_write(path, document, &update);
-        async move {
-            match write {
-                Next::UpToDate => Some(*queue),
-                Next::Unreadable => None,
-                Next::Write(write) => session.write(vec![write]).await.ok().map(|_| *queue),
+    let mut current = Vec::new();
+    let mut changed = Vec::new();
+    let mut writes = Vec::new();
+    for ((queue, path), document) in queues.iter().zip(all).zip(documents) {
+        match next_write(path, document, &update) {
+            Next::UpToDate => current.push(*queue),
+            Next::Unreadable => {}
+            Next::Write(write) => {
+                changed.push(*queue);
+                writes.push(write);
             }
         }
-    });
-    join_all(writes).await.into_iter().flatten().collect()
+    }
+    let batches = Write::batches(&[], writes).into_iter();
+    let applied = join_all(batches.map(|batch| write_batch(session, batch))).await.concat();
+    let written = changed.into_iter().zip(applied).filter(|(_, is_applied)| *is_applied);
+    current.extend(written.map(|(queue, _)| queue));
+    current
+}
+
+/// Returns whether each step is known to be applied.
+async fn write_batch(session: &Arc<dyn Coordinator>, steps: Vec<Write>) -> Vec<bool> {
+    match session.write(steps.clone()).await {
+        Ok(_) => vec![true; steps.len()],
+        // After another broker's write, the rest of the batch is probably outdated too.
+        Err(
+            WriteError::Refused { conflict: Conflict::VersionMoved | Conflict::Missing, .. }
+            | WriteError::Undecided(_)
+            | WriteError::SessionOver,
+        ) => vec![false; steps.len()],
+        // A tombstone that can never be written must not hold up the others.
+        Err(WriteError::Refused { .. } | WriteError::Invalid(_)) => {
+            let alone = |step| async move { session.write(vec![step]).await.is_ok() };
+            join_all(steps.into_iter().map(alone)).await
+        }
+    }
 }
 
 enum Next {
