@@ -1,11 +1,13 @@
 //! Applying a plan. Every step is idempotent, so an interrupted import can be run again.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bellwether_client::admin::{Account, Grant, Permissions, Put};
 use bellwether_client::{Client, VirtualHost};
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::{HostPlan, Import};
@@ -35,7 +37,7 @@ impl Import {
         cluster: &impl Cluster,
         stop: &AtomicBool,
     ) -> Result<Report, Error> {
-        let run = Run { done: AtomicUsize::new(0), stop };
+        let run = Run { done: AtomicUsize::new(0), stop, concurrency: self.concurrency };
         match run.all(cluster, &self).await {
             Ok(()) => Ok(self.report),
             Err(Failed { why, is_unknown, .. }) => {
@@ -49,6 +51,8 @@ impl Import {
 struct Run<'a> {
     done: AtomicUsize,
     stop: &'a AtomicBool,
+    /// Declarations and binds in flight at once.
+    concurrency: usize,
 }
 
 impl Run<'_> {
@@ -78,7 +82,7 @@ impl Run<'_> {
             }
         }
         for stage in &plan.accounts {
-            self.stage(&root, stage, Retry::Never).await?;
+            self.stage(&root, stage, CONCURRENCY, Retry::Never).await?;
         }
         Ok(())
     }
@@ -126,33 +130,45 @@ impl Run<'_> {
             })
             .count();
         let (exchanges, rest) = host.declarations.split_at(leading);
-        self.stage(client, exchanges, retry).await?;
-        self.stage(client, rest, retry).await?;
-        self.stage(client, &host.bindings, retry).await
+        self.stage(client, exchanges, self.concurrency, retry).await?;
+        self.stage(client, rest, self.concurrency, retry).await?;
+        self.stage(client, &host.bindings, self.concurrency, retry).await
     }
 
-    /// Runs [`CONCURRENCY`] chains at a time. After a failure, those that have begun still finish,
-    /// so that their outcomes are known.
+    /// Runs up to `concurrency` chains at a time, or as many as the broker accepts. After a failure,
+    /// the steps that have begun still finish, so that their outcomes are known.
     async fn stage(
         &self,
         client: &Client,
         chains: &[Vec<Step>],
+        mut concurrency: usize,
         retry: Retry,
     ) -> Result<(), Failed> {
-        let (next, has_failed) = (&AtomicUsize::new(0), &AtomicBool::new(false));
-        let worker = |_| async move {
-            while !has_failed.load(Ordering::Relaxed)
-                && let Some(chain) = chains.get(next.fetch_add(1, Ordering::Relaxed))
+        let mut waiting: VecDeque<&[Step]> = chains.iter().map(Vec::as_slice).collect();
+        let mut running = FuturesUnordered::new();
+        let mut failures: Vec<Failed> = Vec::new();
+        loop {
+            while failures.is_empty()
+                && running.len() < concurrency
+                && let Some(chain) = waiting.pop_front()
             {
-                let result = self.chain(client, chain, retry).await;
-                result.inspect_err(|_| has_failed.store(true, Ordering::Relaxed))?;
+                if let Some((first, rest)) = chain.split_at_checked(1) {
+                    running
+                        .push(async move { (chain, rest, self.chain(client, first, retry).await) });
+                }
             }
-            Ok::<(), Failed>(())
-        };
-        let failures =
-            join_all((0..CONCURRENCY).map(worker)).await.into_iter().filter_map(Result::err);
+            let Some((chain, rest, result)) = running.next().await else { break };
+            match result {
+                Ok(()) => waiting.push_front(rest),
+                Err(failed) if failed.is_busy && (concurrency > 1 || !running.is_empty()) => {
+                    concurrency = concurrency.saturating_sub(1).max(1);
+                    waiting.push_front(chain);
+                }
+                Err(failed) => failures.push(failed),
+            }
+        }
         // An unknown outcome must not hide behind a refusal (G11).
-        failures.min_by_key(|failed| !failed.is_unknown).map_or(Ok(()), Err)
+        failures.into_iter().min_by_key(|failed| !failed.is_unknown).map_or(Ok(()), Err)
     }
 
     async fn chain(&self, client: &Client, steps: &[Step], retry: Retry) -> Result<(), Failed> {

@@ -22,7 +22,11 @@ use crate::document::Host;
 use crate::policy_effect::{is_policy_step, plan_policies};
 use crate::report::{Action, Change, Kind, Object, Report, bulleted};
 use crate::sessions::Session;
-use crate::steps::{Checks, Operation, Step};
+use crate::steps::{CONCURRENCY, Checks, Operation, Step};
+
+/// Declarations and binds in flight at once, unless a broker must count them one by one. Each waits
+/// for several round trips to ZooKeeper, which it shares with the others.
+const TOPOLOGY_CONCURRENCY: usize = 128;
 
 /// What to do about a user, permission, policy or virtual host that exists and differs. A queue or
 /// exchange that differs is never replaced, and refuses the import unless it is skipped.
@@ -52,6 +56,8 @@ pub struct Import {
     /// The importing user, unless the client is anonymous.
     importer: Option<Account>,
     skipped_queues: usize,
+    /// Declarations and binds in flight at once.
+    concurrency: usize,
 }
 
 /// Steps that may run at the same time, in chains. The steps of one chain write the same document,
@@ -107,12 +113,15 @@ impl Import {
         let naming = planner.plan_cluster_name(&client, cluster_name).await?;
         accounts.insert(0, vec![Vec::from_iter(naming)]);
         let Planner { report, importer, checks, .. } = planner;
-        let exceeded = checks.exceeded(&checks.quotas(&client).await?);
+        let quotas = checks.quotas(&client).await?;
+        let exceeded = checks.exceeded(&quotas);
+        let concurrency =
+            if checks.approaches_a_limit(&quotas) { CONCURRENCY } else { TOPOLOGY_CONCURRENCY };
         let problems = Vec::from_iter(checks.problems.into_iter().chain(exceeded));
         if !problems.is_empty() {
             return Err(Error::Refused(bulleted("nothing was imported:", &problems)));
         }
-        Ok(Import { report, hosts: plans, accounts, importer, skipped_queues })
+        Ok(Import { report, hosts: plans, accounts, importer, skipped_queues, concurrency })
     }
 
     /// How many queues of the chosen virtual hosts cannot be imported. The report names them.

@@ -79,6 +79,7 @@ impl Planner {
         }
         queues.extend(found.queues.keys().map(|name| name.as_str()));
         let present = Value::Object(limits::of_virtual_host(client).await?);
+        self.checks.has_queue_limit |= present.get(limit::QUEUES).is_some();
         let mut refusal = limits::queues_refusal(&present, queues.iter().copied());
         let mut steps = plan.parameters.iter().enumerate();
         let changed = steps.find_map(|(index, step)| Some((index, with_queue_limit(step)?)));

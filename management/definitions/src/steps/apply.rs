@@ -29,6 +29,8 @@ pub struct Failed {
     /// Whether the step may have taken effect.
     pub is_unknown: bool,
     is_access_refused: bool,
+    /// The connection has as many open requests as the broker allows.
+    pub(crate) is_busy: bool,
 }
 
 impl Step {
@@ -97,7 +99,7 @@ async fn execute(client: &Client, operation: &Operation) -> Result<Option<String
 
 impl From<String> for Failed {
     fn from(why: String) -> Failed {
-        Failed { why, is_unknown: false, is_access_refused: false }
+        Failed { why, is_unknown: false, is_access_refused: false, is_busy: false }
     }
 }
 
@@ -110,6 +112,8 @@ macro_rules! failures {
                     is_unknown: error.outcome() == Outcome::Unknown,
                     is_access_refused:
                         matches!(error, $name::Refused { code: ErrorCode::AccessRefused, .. }),
+                    is_busy:
+                        matches!(error, $name::Refused { code: ErrorCode::ConnectionLimit, .. }),
                 }
             }
         }

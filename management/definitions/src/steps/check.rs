@@ -19,6 +19,9 @@ pub struct Checks {
     /// Each is a reason to apply nothing.
     pub problems: Vec<String>,
 
+    /// A virtual host that gets new queues has `max-queues`.
+    pub(crate) has_queue_limit: bool,
+
     new_exchanges: usize,
     new_queues: usize,
     new_bindings: usize,
@@ -114,15 +117,7 @@ impl Checks {
     pub fn exceeded(&self, quotas: &[QuotaUsage]) -> Vec<String> {
         let mut lines = Vec::new();
         for QuotaUsage { of, used, most } in quotas {
-            let more = match of {
-                QuotaKind::Queues => self.new_queues,
-                // No queue can be declared while this quota is used up.
-                QuotaKind::DeletedQueues => self.new_queues.min(1),
-                QuotaKind::Exchanges => self.new_exchanges,
-                QuotaKind::Bindings => self.new_bindings,
-                QuotaKind::BindingsOfQueue => self.bindings_of_one,
-                QuotaKind::Other(_) => 0,
-            };
+            let more = self.added_to(*of);
             let wanted = used.saturating_add(more as u64);
             let setting = of.setting();
             if more > 0 && wanted > *most {
@@ -134,6 +129,29 @@ impl Checks {
             }
         }
         lines
+    }
+
+    /// Whether a broker may make some of the declarations one at a time, to count them exactly. It
+    /// does that under a limit of up to 1,000, and in the last tenth of a larger one.
+    pub(crate) fn approaches_a_limit(&self, quotas: &[QuotaUsage]) -> bool {
+        let approaches = |QuotaUsage { of, used, most }: &QuotaUsage| {
+            let more = self.added_to(*of) as u64;
+            more > 0 && (*most <= 1_000 || used.saturating_add(more) >= most / 10 * 9)
+        };
+        let mut cluster_wide = quotas.iter().filter(|it| it.of != QuotaKind::BindingsOfQueue);
+        self.has_queue_limit || cluster_wide.any(approaches)
+    }
+
+    fn added_to(&self, quota: QuotaKind) -> usize {
+        match quota {
+            QuotaKind::Queues => self.new_queues,
+            // No queue can be declared while this quota is used up.
+            QuotaKind::DeletedQueues => self.new_queues.min(1),
+            QuotaKind::Exchanges => self.new_exchanges,
+            QuotaKind::Bindings => self.new_bindings,
+            QuotaKind::BindingsOfQueue => self.bindings_of_one,
+            QuotaKind::Other(_) => 0,
+        }
     }
 
     fn check_binding_sizes(&mut self, host: &VirtualHost, new: &[&Binding], present: &Present) {
@@ -230,5 +248,15 @@ mod tests {
         };
         assert!(queues.contains("queues would be 11, and queues-max allows 10"), "{queues}");
         assert!(bindings.contains("config set bindings-max 31"), "{bindings}");
+    }
+
+    #[test]
+    fn limit_is_approached_if_it_is_small_or_nearly_used_up() {
+        let approaches = |new_queues, most| {
+            let quotas = [QuotaUsage { of: QuotaKind::Queues, used: 10, most }];
+            Checks { new_queues, ..Checks::default() }.approaches_a_limit(&quotas)
+        };
+        assert!(approaches(1, 1_000) && approaches(8_990, 10_000));
+        assert!(!approaches(0, 1_000) && !approaches(8_989, 10_000));
     }
 }
