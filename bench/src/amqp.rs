@@ -20,12 +20,16 @@ pub const QUORUM: &str = "quorum";
 /// Declares a queue of `queue_type`, with three replicas unless it is a classic queue. On RabbitMQ,
 /// the node at `endpoint` leads it.
 pub async fn declare(endpoint: &Endpoint, queue: &str, queue_type: &str) -> Result<()> {
-    let replicas = (queue_type == QUORUM).then_some(("x-quorum-initial-group-size", Field::I32(3)));
-    let arguments =
-        [("x-queue-type", Field::text(queue_type))].into_iter().chain(replicas).collect();
     let mut connection = Connection::open(endpoint).await?;
-    connection.declare_queue(queue, arguments).await?;
+    connection.declare_queue(queue, arguments(queue_type)).await?;
     connection.close().await
+}
+
+/// The arguments with which [`declare`] declares a queue.
+#[must_use]
+pub fn arguments(queue_type: &str) -> bellwether_amqp::Table {
+    let replicas = (queue_type == QUORUM).then_some(("x-quorum-initial-group-size", Field::I32(3)));
+    [("x-queue-type", Field::text(queue_type))].into_iter().chain(replicas).collect()
 }
 
 pub async fn delete(endpoint: &Endpoint, queue: &str) -> Result<()> {

@@ -207,6 +207,18 @@ const AMQP: &[Row] = &[
     row("Rate of declare-bind-delete cycles, relative to RabbitMQ", |m, s| {
         churn_ratio(m, s, "declare_bind_delete_per_second")
     }),
+    row("Rate of concurrent durable queue cycles, relative to RabbitMQ", |m, s| {
+        churn_ratio(m, s, "durable_queue_concurrent_per_second")
+    }),
+    row("Rate of auto-delete queue cycles, relative to RabbitMQ", |m, s| {
+        churn_ratio(m, s, "auto_delete_queue_per_second")
+    }),
+    row("Rate of exchange cycles, relative to RabbitMQ", |m, s| {
+        churn_ratio(m, s, "exchange_per_second")
+    }),
+    row("Rate of redeclares, relative to RabbitMQ", |m, s| {
+        churn_ratio(m, s, "redeclare_per_second")
+    }),
     row("KiB per idle connection", |m, s| churn::figure(m.reports, s, "idle_connection_kib")),
 ];
 

@@ -97,7 +97,7 @@ struct Options {
     )]
     trials: Vec<Trial>,
     /// After the rounds, measures AMQP churn on bellwether-amqp and rabbitmq: connect-publish-close
-    /// cycles, declare-bind-delete cycles and the memory of an idle connection
+    /// cycles, declarations and redeclares, and the memory of an idle connection
     #[arg(long, conflicts_with = "in_memory")]
     churn: bool,
     /// After the rounds, measures a shovel between two clusters of bellwether-amqp and of rabbitmq,

@@ -1,22 +1,19 @@
-//! AMQP trials: failovers under a third-party client, and resource use under long churn.
+//! Failovers under a third-party AMQP client.
 
 use std::time::Duration;
 
 use anyhow::Result;
-use bellwether_bench::churn::{CONCURRENT_CLIENTS, Cycle, Limit, Servers};
 use bellwether_bench::summary::median;
 use bellwether_integration_tests::amqp::third_party::{Clients, LeaderFault, Library, Report};
 use bellwether_integration_tests::cluster::Cluster;
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 
 const QUEUE: &str = "trial";
 /// The broker that the clients connect to. It is never the one that fails.
 const CLIENT_BROKER: u32 = 1;
 /// The pause before each failover, in which the restarted broker reconnects to its peers.
 const QUIET: Duration = Duration::from_secs(1);
-/// Each kind of cycle runs in this many equal phases. The first warms up caches and allocators.
-const PHASES: u64 = 5;
 
 #[derive(Debug, Args)]
 pub struct FailoverOptions {
@@ -29,13 +26,6 @@ pub struct FailoverOptions {
     /// The client library
     #[arg(long, value_enum, default_value = "pika")]
     library: Library,
-}
-
-#[derive(Debug, Args)]
-pub struct ChurnOptions {
-    /// Number of cycles of each kind
-    #[arg(long, default_value_t = 100_000)]
-    cycles: u64,
 }
 
 /// Fails on an exception in a client, and on a lost, duplicated or reordered message.
@@ -66,31 +56,6 @@ pub async fn failover(mut cluster: Cluster, options: &FailoverOptions) -> Result
         "delivery_gap_worst_ms": deliveries().fold(0.0, f64::max),
         "ok": ok,
     });
-    println!("{report}");
-    Ok(ok)
-}
-
-/// Reports the brokers' memory and the number of znodes after each phase of churn.
-pub async fn churn(mut cluster: Cluster, options: &ChurnOptions) -> Result<bool> {
-    let servers = Servers::of(&mut cluster)?;
-    let limit = Limit::Cycles(options.cycles.div_ceil(PHASES * CONCURRENT_CLIENTS as u64));
-    let mut report = json!({ "trial": "amqp-long-churn", "cycles": options.cycles });
-    for cycle in [Cycle::ConnectPublishClose, Cycle::DeclareBindDelete] {
-        let mut phases = Vec::new();
-        for _ in 0..PHASES {
-            let rate = servers.rate(cycle, CONCURRENT_CLIENTS, limit).await?;
-            let phase = json!({
-                "per_second": rate.round(),
-                "resident_kib": servers.resident_kib()?,
-                "znodes": cluster.ensemble().znodes().await?,
-            });
-            println!("{}: {phase}", cycle.name());
-            phases.push(phase);
-        }
-        report[cycle.name()] = Value::Array(phases);
-    }
-    let ok = report_crashes(&mut cluster)?;
-    report["ok"] = json!(ok);
     println!("{report}");
     Ok(ok)
 }

@@ -1,9 +1,8 @@
-//! The cost of a backlog: memory, restart time, another queue's throughput, and disk use while
-//! another queue is busy.
+//! The cost of a backlog: memory, restart time and another queue's throughput.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::driver::{Driver, Pending};
 use bytes::Bytes;
@@ -27,19 +26,6 @@ pub struct Options {
     /// KiB, one producer, one consumer, window 1000)
     #[arg(long, default_value_t = 0)]
     beside_seconds: u64,
-}
-
-#[derive(Debug, Args)]
-pub struct ChurnOptions {
-    /// Messages that stay in the idle queue
-    #[arg(long, default_value_t = 100_000)]
-    idle: u64,
-    /// Messages that pass through the busy queue
-    #[arg(long, default_value_t = 10_000_000)]
-    messages: u64,
-    /// Message size in bytes
-    #[arg(long, default_value_t = 1_024)]
-    size: usize,
 }
 
 pub async fn run(mut cluster: Cluster, options: &Options) -> Result<bool> {
@@ -100,45 +86,8 @@ async fn restart_each(cluster: &mut Cluster) -> Result<Vec<u64>> {
     Ok(restarts_ms)
 }
 
-pub async fn churn(mut cluster: Cluster, options: &ChurnOptions) -> Result<bool> {
-    let driver = cluster.driver().await?;
-    driver.declare_queue("idle", 3, None).await?;
-    driver.declare_queue("busy", 3, None).await?;
-    publish(&driver, "idle", options.idle, options.size).await?;
-    let consumer = tokio::spawn(drain(cluster.driver().await?, options.messages));
-    let producer = cluster.driver().await?;
-    let (messages, size) = (options.messages, options.size);
-    let publishing = tokio::spawn(async move { publish(&producer, "busy", messages, size).await });
-    let mut disk_peak = vec![0; cluster.brokers().len()];
-    while !consumer.is_finished() {
-        for (peak, broker) in disk_peak.iter_mut().zip(cluster.brokers()) {
-            *peak = broker.disk_bytes()?.max(*peak);
-        }
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-    publishing.await??;
-    consumer.await??;
-    let live = options.idle * options.size as u64;
-    let limit = 2 * live + (1 << 30);
-    let idle = driver.describe("idle").await?.counts.ready;
-    let ok = idle == options.idle && disk_peak.iter().all(|&peak| peak <= limit);
-    let mib = |bytes: u64| bytes >> 20;
-    let report = json!({
-        "trial": "churn",
-        "idle": options.idle,
-        "messages": options.messages,
-        "size": options.size,
-        "disk_most_mib": disk_peak.iter().map(|&peak| mib(peak)).collect::<Vec<_>>(),
-        "disk_limit_mib": mib(limit),
-        "idle_after": idle,
-        "ok": ok,
-    });
-    println!("{report}");
-    Ok(ok)
-}
-
 /// Publishes `messages` messages and waits for their confirms.
-pub async fn publish(driver: &Driver, queue: &str, messages: u64, size: usize) -> Result<()> {
+async fn publish(driver: &Driver, queue: &str, messages: u64, size: usize) -> Result<()> {
     let sender = driver.producer(&format!("trial-{queue}"), "", queue, WINDOW).await?;
     let (pending, mut receipts) = mpsc::channel::<Pending>(WINDOW);
     let waiting = tokio::spawn(async move {
@@ -158,21 +107,6 @@ pub async fn publish(driver: &Driver, queue: &str, messages: u64, size: usize) -
     drop(pending);
     waiting.await??;
     sender.close().await;
-    Ok(())
-}
-
-/// Consumes and acks `messages` messages of the queue `busy`.
-pub async fn drain(driver: Driver, messages: u64) -> Result<()> {
-    let mut inbox =
-        driver.consumer("busy", 2_000).await.map_err(|failure| anyhow::anyhow!(failure.why))?;
-    let mut last = None;
-    for _ in 0..messages {
-        last = Some(inbox.next().await.context("the consumer was detached")?.ack());
-    }
-    if let Some(last) = last {
-        last.await.map_err(|failure| anyhow::anyhow!(failure.why))?;
-    }
-    inbox.close().await;
     Ok(())
 }
 

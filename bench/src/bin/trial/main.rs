@@ -6,7 +6,6 @@ mod amqp10;
 mod backlog;
 mod bit_flips;
 mod degraded;
-mod expiry;
 mod failover;
 mod feature_costs;
 mod groups;
@@ -17,15 +16,12 @@ mod memory;
 mod mqtt;
 mod outage;
 mod phases;
-mod recovery;
 mod rolling;
-mod scale;
 mod scheduled;
 mod stream_protocol;
 mod streams;
 mod throughput;
-mod top_rate;
-mod topology;
+mod transactions;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -62,32 +58,20 @@ enum Trial {
     FreezeFollower(failover::Options),
     /// Slows one broker's disk, CPU and links in turn, and freezes it, under clients of the others
     Degraded(degraded::Options),
-    /// Counts slow verdicts and leader changes at the top rate without faults
-    TopRate(top_rate::Options),
     /// Flips bits in synced data, and checks that each flip is reported and repaired
     BitFlips(bit_flips::Options),
     /// Stops (SIGTERM) and starts one broker after the other under load
     RollingRestart(rolling::Options),
-    /// Restarts a follower under load, beside an idle backlog, and waits until it is in sync
-    CatchUp(recovery::CatchUpOptions),
-    /// Moves many small replicas from a drained broker to a new one
-    ReplaceBroker(recovery::ReplaceOptions),
     /// Kills the whole ensemble for a while under load
     EnsembleDown(outage::Options),
     /// Measures the idle cost of thousands of queues, then kills the broker that leads them
     ManyQueues(many_queues::Options),
-    /// ZooKeeper load, memory, planning and failover time as a cluster grows to 50,000 queues
-    Scale(scale::Options),
-    /// Declares thousands of queues, exchanges and bindings, and restarts all brokers
-    Topology(topology::Options),
     /// The throughput of each queue and exchange feature, relative to a plain queue
     Prices(feature_costs::Options),
     /// Messages per second from a producer to a consumer
     Throughput(throughput::Options),
     /// Memory and restart time with many messages waiting
     Backlog(backlog::Options),
-    /// A million messages that expire one after the other for an hour
-    Expiry(expiry::Options),
     /// Scheduled messages: memory, another queue's throughput, the publish rate and lateness
     Scheduled(scheduled::Options),
     /// Message groups: throughput, and memory and failover time with a backlog in many groups
@@ -98,12 +82,8 @@ enum Trial {
     StreamProtocol(stream_protocol::Options),
     /// Memory, the longest turn and the failover pause with 1 and 10 million batches in a stream
     LargeStream(large_stream::Options),
-    /// Disk use while one queue holds idle messages and another is busy
-    Churn(backlog::ChurnOptions),
     /// Kills or freezes the leader under AMQP clients that are connected to a follower
     AmqpFailover(amqp::FailoverOptions),
-    /// Memory and znodes during many short-lived AMQP connections and exclusive queues
-    AmqpLongChurn(amqp::ChurnOptions),
     /// AMQP 1.0 fill and drain rates and memory per connection, beside RabbitMQ
     Amqp10(amqp10::Options),
     /// The time of a queue list page among thousands of queues, and the cost of an open web UI
@@ -161,16 +141,8 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
     if let Trial::LargeStream(_) = trial {
         setup.options.arguments.extend(large_stream::BROKER_FLAGS.map(str::to_owned));
     }
-    setup.options.amqp =
-        matches!(trial, Trial::AmqpFailover(_) | Trial::AmqpLongChurn(_) | Trial::LargeStream(_));
+    setup.options.amqp = matches!(trial, Trial::AmqpFailover(_) | Trial::LargeStream(_));
     setup.options.http = matches!(trial, Trial::Management(_));
-    if let Trial::Scale(options) = &trial {
-        options.configure(&mut setup)?;
-    }
-    if let Trial::TopRate(_) = trial {
-        setup.options.session_timeout = degraded::DEFAULT_SESSION_TIMEOUT;
-        setup.options.prepare_segments = true;
-    }
     let cluster = Cluster::start_with(setup).await?;
     let recorder =
         Arc::new(Recorder::new(dir.as_ref().map(|dir| dir.join("history.txt")).as_deref())?);
@@ -194,26 +166,18 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         | Trial::MqttFleet => {
             unreachable!("it starts its own clusters")
         }
-        Trial::TopRate(options) => top_rate::run(cluster, &options).await,
         Trial::BitFlips(options) => bit_flips::run(cluster, &options).await,
         Trial::RollingRestart(options) => rolling::run(cluster, recorder, &options).await,
-        Trial::CatchUp(options) => recovery::catch_up(cluster, &options).await,
-        Trial::ReplaceBroker(options) => recovery::replace_broker(cluster, &options).await,
         Trial::EnsembleDown(options) => outage::run(cluster, recorder, &options).await,
         Trial::ManyQueues(options) => many_queues::run(cluster, &options, dir.as_deref()).await,
-        Trial::Scale(options) => scale::run(cluster, &options).await,
-        Trial::Topology(options) => topology::run(cluster, options).await,
         Trial::Prices(options) => feature_costs::run(cluster, &options).await,
         Trial::Throughput(options) => throughput::run(cluster, &options).await,
         Trial::Backlog(options) => backlog::run(cluster, &options).await,
-        Trial::Expiry(options) => expiry::run(cluster, &options).await,
         Trial::Scheduled(options) => scheduled::run(cluster, &options).await,
         Trial::Groups(options) => groups::run(cluster, &options).await,
         Trial::Streams(options) => streams::run(cluster, &options).await,
         Trial::LargeStream(options) => large_stream::run(cluster, &options).await,
-        Trial::Churn(options) => backlog::churn(cluster, &options).await,
         Trial::AmqpFailover(options) => amqp::failover(cluster, &options).await,
-        Trial::AmqpLongChurn(options) => amqp::churn(cluster, &options).await,
         Trial::Management(options) => management::run(cluster, &options).await,
     }
 }

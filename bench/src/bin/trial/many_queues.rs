@@ -1,7 +1,6 @@
 //! Kills a broker that leads thousands of queues, and measures the time until every queue has a
 //! leader and accepts messages again.
 
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -170,15 +169,11 @@ async fn cpu_percent_of(cluster: &mut Cluster, time: Duration) -> Result<Vec<f64
     Ok(spent.map(|spent| 100.0 * spent.as_secs_f64() / time.as_secs_f64()).collect())
 }
 
+/// Declares the queues concurrently.
 pub async fn declare(driver: &Driver, queues: u32) -> Result<()> {
-    declare_range(driver, 0..queues).await
-}
-
-/// Declares the queues with these numbers concurrently.
-pub async fn declare_range(driver: &Driver, queues: Range<u32>) -> Result<()> {
     let permits = Arc::new(Semaphore::new(CONCURRENCY));
     let mut declaring = JoinSet::new();
-    for queue in queues {
+    for queue in 0..queues {
         let permit = Arc::clone(&permits).acquire_owned().await?;
         let driver = driver.clone();
         declaring.spawn(async move {
@@ -211,6 +206,6 @@ fn leads(status: &ClusterStatus, is_counted: impl Fn(BrokerId) -> bool) -> u64 {
     brokers.map(|broker| broker.leads).sum()
 }
 
-pub fn name(queue: u32) -> String {
+fn name(queue: u32) -> String {
     format!("q{queue:05}")
 }

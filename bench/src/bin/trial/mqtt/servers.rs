@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use super::client::{self, RECEIVE_MAXIMUM};
 use crate::degraded::DEFAULT_SESSION_TIMEOUT;
 use crate::memory::anonymous_kib;
-use crate::scale::zookeeper::Meter;
+use crate::transactions;
 
 /// A Bellwether broker keeps up to this many descriptors for its files and peers.
 const RESERVED_FILES: usize = 4_096;
@@ -100,7 +100,7 @@ impl Servers {
 
     pub async fn zookeeper_writes(&mut self) -> Result<Option<u64>> {
         let Running::Bellwether(cluster) = &mut self.running else { return Ok(None) };
-        Ok(Some(Meter::default().traffic(cluster.ensemble()).await?.transactions))
+        Ok(Some(transactions::count(cluster.ensemble()).await?))
     }
 
     /// The index of the server to kill. On Bellwether it leads the topic log, the worst case.
