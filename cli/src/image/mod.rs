@@ -7,6 +7,7 @@
 mod conf;
 mod discovery;
 mod given;
+mod harmless;
 mod login_service;
 mod owner;
 mod ports;

@@ -52,6 +52,9 @@ fn keys_become_settings() {
         ("stream.listeners.tcp.1 = 5552", "stream-listen", "0.0.0.0:5552"),
         ("stream.advertised_host = a\nstream.advertised_port = 1", "stream-advertise", "a:1"),
         ("proxy_protocol = True", "amqp-proxy-protocol", "true"),
+        ("max_message_size = 65536", "message-bytes-max", "65536"),
+        ("max_message_size = 134217728", "message-bytes-max", "16777216"),
+        ("handshake_timeout = 30000", "handshake-timeout", "30000ms"),
     ] {
         assert!(layers::keys().contains(&key.to_owned()), "{key}");
         let plan = translated(&format!("{text}\ndefault_user = guest")).unwrap();
@@ -90,6 +93,36 @@ fn settings_that_change_nothing_are_accepted_and_the_others_are_named() {
     let text = "heartbeat = 30\nloopback_users.guest = false\nauth_backends.1 = internal\n\
                 management.listener.ssl = false\ndefault_user = a\ndefault_pass = b";
     assert_eq!(translated(text).unwrap().warnings, ["ignoring heartbeat (a.conf, line 1)"]);
+}
+
+#[test]
+fn a_restated_default_does_not_stop_the_start() {
+    for line in [
+        "password_hashing_module = rabbit_password_hashing_sha256",
+        "management.oauth_enabled = false",
+        "management.disable_basic_auth = false",
+        "mqtt.ssl_cert_login = false",
+        "ssl_handshake_timeout = 5000",
+        "num_acceptors.ssl = 1",
+        "stomp.num_acceptors.ssl = 10",
+        "auth_mechanisms.3 = ANONYMOUS",
+        "ssl_options.fail_if_no_peer_cert = false",
+    ] {
+        assert!(translated(line).unwrap().settings.is_empty(), "{line}");
+    }
+}
+
+#[test]
+fn a_setting_that_applications_notice_says_what_holds_instead() {
+    for (line, advice) in [
+        ("max_message_size = 134217728", "the limit is 16777216"),
+        ("handshake_timeout = 120000", "the limit is 60000ms"),
+        ("consumer_timeout = 900000", "policy key consumer-timeout"),
+        ("default_queue_type = quorum", "--default-queue-type"),
+    ] {
+        let warnings = translated(line).unwrap().warnings;
+        assert!(matches!(&warnings[..], [one] if one.contains(advice)), "{warnings:?}");
+    }
 }
 
 #[test]

@@ -5,16 +5,24 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+
+use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 
 use super::Plan;
 use super::conf::Entry;
 use super::given::Given;
+use super::harmless::{is_built_in, is_tuning};
 use super::login_service::LoginService;
 use super::ports::{PROMETHEUS_PORT, admin_listen};
 use super::protocols::Protocols;
 
 const HTTP_PORT: u16 = 15672;
 const GUEST: &str = "guest";
+
+/// The values that `message-bytes-max` and `handshake-timeout` allow.
+const MESSAGE_BYTES: RangeInclusive<u64> = 1024..=MESSAGE_BYTES_MAX as u64;
+const HANDSHAKE_MS: RangeInclusive<u64> = 100..=60_000;
 
 const TLS_WORDS: [&str; 3] = ["ssl", "tls", "trust_store"];
 const LOGIN_WORDS: [&str; 10] = [
@@ -157,6 +165,27 @@ impl Translator<'_> {
                 self.ignore(entry, ", because the first user is an administrator")
             }
             (key, value) if is_built_in(key, value) => Ok(()),
+            (["max_message_size"], _) => {
+                self.set_within("message-bytes-max", MESSAGE_BYTES, "", entry)
+            }
+            (["handshake_timeout"], _) => {
+                self.set_within("handshake-timeout", HANDSHAKE_MS, "ms", entry)
+            }
+            (["consumer_timeout"], _) => self.ignore(
+                entry,
+                ": a hung consumer keeps its messages, unless its queue has the policy key \
+                 consumer-timeout or the argument x-consumer-timeout",
+            ),
+            (["default_queue_type"], _) => self.ignore(
+                entry,
+                ": a queue without a type is replicated, but counts as a classic queue. \
+                 `bellwether vhost add NAME --default-queue-type quorum` makes the policies for \
+                 quorum queues apply to it",
+            ),
+            (["auth_mechanisms", _], "ANONYMOUS") => {
+                self.ignore(entry, ": AMQP clients must log in")
+            }
+            (key, _) if is_tuning(key) => self.ignore(entry, ""),
             (["definitions", "import_backend"], _) => Err("must be local_filesystem"),
             _ => refusal(&entry.key).map_or_else(|| self.ignore(entry, ""), Err),
         }
@@ -176,6 +205,27 @@ impl Translator<'_> {
         }
         self.plan.settings.insert(key, value.to_owned());
         Ok(())
+    }
+
+    /// Sets a number, or the nearest one that is `allowed`.
+    fn set_within(
+        &mut self,
+        key: &'static str,
+        allowed: RangeInclusive<u64>,
+        unit: &str,
+        entry: &Entry,
+    ) -> Result<(), &'static str> {
+        let Ok(wanted) = entry.value.parse::<u64>() else {
+            return self.ignore(entry, &format!(", because it is not an integer. Set {key}"));
+        };
+        let value = wanted.clamp(*allowed.start(), *allowed.end());
+        if value != wanted && !self.given.has(key) {
+            self.plan.warnings.push(format!(
+                "{} is beyond what Bellwether's {key} allows, so the limit is {value}{unit}",
+                entry.name
+            ));
+        }
+        self.set(key, &format!("{value}{unit}"), entry)
     }
 
     fn ignore(&mut self, entry: &Entry, reason: &str) -> Result<(), &'static str> {
@@ -226,20 +276,6 @@ pub fn keyword(entry: &Entry) -> Option<&'static str> {
     let is_text = matches!(&*entry.key, "default_user" | "default_pass" | "default_vhost");
     let value = entry.value.trim_matches('"');
     ["true", "false", "none"].into_iter().find(|word| !is_text && value.eq_ignore_ascii_case(word))
-}
-
-/// Whether the setting asks for what Bellwether does anyway.
-fn is_built_in(key: &[&str], value: &str) -> bool {
-    matches!(
-        (key, value),
-        (["auth_backends", _], "internal" | "rabbit_auth_backend_internal")
-            | (["auth_mechanisms", _], "PLAIN" | "AMQPLAIN")
-            | (["anonymous_login_user"] | ["listeners", "ssl"] | ["ssl_options"], "none")
-            | (["default_user_tags", "administrator"], "true")
-            | (["default_permissions", _], ".*")
-            | (["definitions", "import_backend"], "local_filesystem")
-            | (["management", "listener", "ssl"] | ["loopback_users", _], "false")
-    )
 }
 
 /// Parses `PORT` or `IP:PORT`. RabbitMQ writes an IPv6 address without brackets.
