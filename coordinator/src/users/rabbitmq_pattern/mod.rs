@@ -1,13 +1,14 @@
 //! Conversion between RabbitMQ's patterns and Bellwether's.
 //!
 //! RabbitMQ searches the bytes of a name with PCRE. Bellwether matches the characters of the whole
-//! name. The conversion only adds text around a pattern, so the original can be recovered:
+//! name. The conversion keeps the pattern's text, so the original can be recovered:
 //!
 //! | RabbitMQ | Bellwether | Why |
 //! |---|---|---|
 //! | `^orders\..*` | `^orders\..*` | It covers the whole name already |
 //! | `orders` | `.*(?:orders).*` | It is a search |
 //! | `^a.b$` | `(?-u)^a.b$` | `.` is one byte |
+//! | `^[\w-.]$` | `(?-u)^[\w\x2D.]$` | A hyphen after a class is a literal |
 //! | `^(?:orders)$` | `orders` | A native pattern, exported |
 //! | `(*UTF)(*UCP)^(?:a.b)$` | `a.b` | The same, and `.` is one character |
 //!
@@ -23,6 +24,8 @@ use super::pattern::Pattern;
 
 const BYTES: &str = "(?-u)";
 const CHARACTERS: &str = "(*UTF)(*UCP)";
+/// A hyphen that cannot be taken for a range. People write `\-`, so this form can be undone.
+const HYPHEN: &str = r"\x2D";
 
 /// The native pattern that matches the names in which RabbitMQ finds `pattern`.
 ///
@@ -49,8 +52,10 @@ pub fn to_native(pattern: &str) -> Result<String, String> {
 pub fn from_native(native: &str) -> String {
     let bare = native.strip_prefix(BYTES).unwrap_or(native);
     let original = unwrapped(bare).unwrap_or(bare);
-    if convert(original).is_ok_and(|converted| converted == native) {
-        return original.to_owned();
+    for original in [original.replace(HYPHEN, "-"), original.to_owned()] {
+        if convert(&original).is_ok_and(|converted| converted == native) {
+            return original;
+        }
     }
     match Traits::of(native) {
         Ok(traits) if traits.counts_bytes => format!("{CHARACTERS}^(?:{native})$"),
@@ -64,6 +69,10 @@ pub fn from_native(native: &str) -> String {
 }
 
 fn convert(pattern: &str) -> Result<String, String> {
+    let pattern = &match Pattern::syntax(pattern) {
+        Ok(_) => pattern.to_owned(),
+        Err(_) => with_literal_hyphens(pattern),
+    };
     let traits = Traits::of(pattern)?;
     let mode = if traits.counts_bytes { BYTES } else { "" };
     // A pattern that looks converted is wrapped too, or it would be unwrapped on the way back.
@@ -71,6 +80,23 @@ fn convert(pattern: &str) -> Result<String, String> {
         true => format!("{mode}{pattern}"),
         false => format!("{mode}.*(?:{pattern}).*"),
     })
+}
+
+/// Escapes each hyphen that follows a class such as `\w`. The `regex` crate reads it as a range.
+fn with_literal_hyphens(pattern: &str) -> String {
+    let mut escaped = String::new();
+    let mut rest = pattern;
+    while let Some((plain, after)) = rest.split_once('\\') {
+        let (name, after) = after.split_at(after.chars().next().map_or(0, char::len_utf8));
+        escaped.extend([plain, "\\", name]);
+        rest = after;
+        let is_class = matches!(name, "d" | "D" | "s" | "S" | "w" | "W");
+        if let Some(after) = rest.strip_prefix('-').filter(|it| is_class && !it.starts_with('-')) {
+            escaped.push_str(HYPHEN);
+            rest = after;
+        }
+    }
+    escaped + rest
 }
 
 fn unwrapped(native: &str) -> Option<&str> {

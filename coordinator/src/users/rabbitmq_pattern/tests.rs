@@ -21,6 +21,9 @@ fn common_patterns_keep_their_meaning_and_their_text() {
         (r"^(?!amq\.)", r"(?-u).*(?:^(?!amq\.)).*", "größe", "amq.topic"),
         ("^((?!dlq).)*$", "(?-u)^((?!dlq).)*$", "orders", "a.dlq.b"),
         (r"(?<!\.dlq)$", r"(?-u).*(?:(?<!\.dlq)$).*", "orders", "orders.dlq"),
+        (r"^a[\w-.]*$", r"(?-u)^a[\w\x2D.]*$", "a-eu.new", "a,b"),
+        (r"^[\d-z]\\d-$", r"(?-u)^[\d\x2Dz]\\d-$", r"-\d-", r"y\d-"),
+        (r"^a\x2D$", r"^a\x2D$", "a-", "a"),
         (".*(?:a).*", ".*(?:.*(?:a).*).*", "a", "b"),
         ("^(?:orders)$", "orders", "orders", "orders-eu"),
     ] {

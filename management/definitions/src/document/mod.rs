@@ -109,7 +109,7 @@ impl Document {
         self.users.remove(user).is_some()
     }
 
-    /// Leaves out the bindings whose queue is in neither the file nor the cluster. `rabbitmqctl`
+    /// Leaves out the bindings whose queue is in neither the file nor the cluster. RabbitMQ
     /// exports the bindings of exclusive queues, but not those queues.
     pub fn skip_bindings_of_missing_queues(&mut self) {
         for host in self.hosts.values_mut() {

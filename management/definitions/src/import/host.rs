@@ -33,7 +33,7 @@ impl Planner {
             host.exchanges.values().filter_map(|one| self.plan_exchange(&name, one, found)),
         );
         steps.extend(host.queues.values().filter_map(|one| self.plan_queue(&name, one, found)));
-        let (bindings, standard) = self.plan_bindings(&host, found);
+        let (bindings, standard) = self.plan_bindings(&name, &host, found);
         for exchange in standard.iter().filter_map(|name| Exchange::standard(name.as_str())) {
             let object = Object::new(Kind::Exchange, Some(&name), &exchange.name);
             steps.push(self.create(object, exchange.operation()));
@@ -162,13 +162,14 @@ impl Planner {
     /// The new bindings by destination, and the standard exchanges that they are the first to use.
     fn plan_bindings(
         &mut self,
+        host_name: &VirtualHost,
         host: &Host,
         found: &Snapshot,
     ) -> (Vec<Vec<Step>>, BTreeSet<ExchangeName>) {
         let mut chains: BTreeMap<Destination, Vec<Step>> = BTreeMap::new();
         let (mut seen, mut unused) = (BTreeSet::new(), BTreeSet::new());
         for row in &host.bindings {
-            let Some(binding) = self.resolve(row, host, found) else { continue };
+            let Some(binding) = self.resolve(row, host_name, host, found) else { continue };
             if !seen.insert(binding.clone()) {
                 continue;
             }
@@ -188,7 +189,13 @@ impl Planner {
     }
 
     /// Finds both ends of a binding. `None` if it is left out or is a problem.
-    fn resolve(&mut self, row: &BindingRow, host: &Host, found: &Snapshot) -> Option<Binding> {
+    fn resolve(
+        &mut self,
+        row: &BindingRow,
+        host_name: &VirtualHost,
+        host: &Host,
+        found: &Snapshot,
+    ) -> Option<Binding> {
         let kind_of = |name: &ExchangeName| {
             let known = found.exchanges.get(name).or(host.exchanges.get(name));
             known
@@ -209,6 +216,9 @@ impl Planner {
             } else if host.skips_missing_queues && end.queue().is_some() {
                 let cause = "RabbitMQ exports the bindings of exclusive queues without the queues";
                 self.report.notes.push(object.skipped(format!("{missing}; {cause}")));
+            } else if let Destination::Exchange(name) = end {
+                let cure = cure_for_internal(name, host_name);
+                self.checks.problems.push(format!("{object}: {missing}. {cure}"));
             } else {
                 self.checks.problems.push(format!("{object}: {missing}"));
             }
@@ -230,4 +240,16 @@ impl Planner {
         }
         None
     }
+}
+
+/// The usual reason why RabbitMQ's own file lacks an exchange, and what to do about it.
+fn cure_for_internal(exchange: &ExchangeName, host: &VirtualHost) -> String {
+    let quoted = |name: &str| format!("'{}'", name.replace('\'', r"'\''"));
+    format!(
+        "RabbitMQ exports the bindings of an internal exchange without the exchange. Look up its \
+         type with `rabbitmqctl list_exchanges --vhost {host}`, run `bellwether exchange declare \
+         {exchange} --kind TYPE --internal --vhost {host}`, and import again",
+        exchange = quoted(exchange.as_str()),
+        host = quoted(host.as_str()),
+    )
 }
