@@ -8,6 +8,7 @@ use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::peers::{Probes, Verdict};
 use bellwether_journal::JournalMetrics;
 use bellwether_replication::{DiskWaits, SlownessLimits};
+use bellwether_shard::beat;
 use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::shard::IoHandles;
 use bellwether_shard::telemetry::metrics::Metrics;
@@ -34,14 +35,15 @@ impl Monitor {
     pub async fn run(self) {
         let mut totals = self.journal.sync_totals();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            beat::sleep(POLL_INTERVAL).await;
             let before = std::mem::replace(&mut totals, self.journal.sync_totals());
             let syncs = u32::try_from(totals.0 - before.0).unwrap_or(u32::MAX);
             if let Some(mean) = (totals.1 - before.1).checked_div(syncs) {
                 self.probes.set_sync_duration(mean);
             }
             let limits = self.limits();
-            let verdict = self.probes.judge(limits, self.disk_waits());
+            let state_changes = self.metrics.queue_state_changes.get();
+            let verdict = self.probes.judge(limits, self.disk_waits(), state_changes);
             // An idle disk's last sync may be long ago. That matters only while some disk is slow
             // enough for a verdict, so a healthy idle cluster writes nothing.
             let matters =

@@ -221,7 +221,8 @@ impl World {
         let is_misjudged = self.cause(node) == Some(Cause::WrongVerdict);
         let it = &mut self.nodes[node];
         let stall_cause = it.degradation.stalls.cause(now);
-        let circumstances = Circumstances { peers: peers.len(), other_is_slow, stall_cause };
+        let circumstances =
+            Circumstances { peers: peers.len(), other_is_slow, stall_cause, state_changes: 0 };
         it.degradation.judge.poll(now, LIMITS, circumstances);
         let is_slow = is_misjudged || it.degradation.judge.evidence().is_some();
         if it.connected && std::mem::replace(&mut it.degradation.is_announced, is_slow) != is_slow {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::peer::{DelayComparison, StallReport};
 
+use super::handover_load::HandoverLoad;
 use super::stall_history::{SERIES_STALLS_MIN, STALL_WINDOW};
 use super::{StallCause, WINDOW, time_since_poll, total};
 
@@ -45,6 +46,8 @@ pub struct Circumstances {
     pub other_is_slow: bool,
     /// The cause to name if this broker is judged slow for its stalls.
     pub stall_cause: StallCause,
+    /// The changes of a leader or an ISR that this broker's replicas have seen since its start.
+    pub state_changes: u64,
 }
 
 /// The verdict on one broker.
@@ -62,6 +65,7 @@ pub struct Judge {
     /// The current or last probation, as a multiple of the first. Zero if there was none recently.
     probation_factor: u32,
     evidence: Option<String>,
+    handover_load: HandoverLoad,
 }
 
 #[derive(Debug)]
@@ -95,11 +99,25 @@ impl Judge {
         let peers = circumstances.peers;
         // Silent peers say nothing about this broker's speed.
         let is_observed = peers == 0 || !self.delays.is_empty();
-        if let Some(report) = self.stalls_found_by_majority(peers) {
+        let is_slow = self.evidence.is_some();
+        let verdicts = (is_slow, circumstances.other_is_slow);
+        // Handovers excuse no disk, and end no verdict.
+        let is_loaded =
+            self.handover_load.poll(now, verdicts, circumstances.state_changes) && !is_slow;
+        let has_disk_stalled =
+            matches!(circumstances.stall_cause, StallCause::Syncs | StallCause::Reads);
+        if is_loaded && !has_disk_stalled {
+            let stalls = self.stalls.values().map(|received| received.value.yours).max();
+            self.handover_load.excuse_stalls(now, stalls.unwrap_or(0));
+        }
+        let excused_stalls =
+            if is_slow || has_disk_stalled { 0 } else { self.handover_load.excused_stalls() };
+        let delay = self.delay_found_by_majority(limits.threshold, peers);
+        if let Some(report) = self.stalls_found_by_majority(peers, excused_stalls) {
             // A series of stalls has persisted by definition.
             self.suspicion = PERSISTENCE;
             self.find_slow(describe_stalls(report, circumstances.stall_cause));
-        } else if let Some(comparison) = self.delay_found_by_majority(limits.threshold, peers) {
+        } else if let Some(comparison) = delay.filter(|it| !is_loaded || is_of_disk(it)) {
             self.suspicion = (self.suspicion + step).min(PERSISTENCE);
             if self.suspicion == PERSISTENCE {
                 self.find_slow(describe_delay(comparison));
@@ -132,9 +150,10 @@ impl Judge {
     }
 
     /// The mildest finding, if most peers find that this broker stalls too often.
-    fn stalls_found_by_majority(&self, peers: usize) -> Option<StallReport> {
+    fn stalls_found_by_majority(&self, peers: usize, excused: u32) -> Option<StallReport> {
         let reports = self.stalls.values().map(|received| received.value);
-        let findings: Vec<StallReport> = reports.filter(stalls_too_often).collect();
+        let findings: Vec<StallReport> =
+            reports.filter(|it| stalls_too_often(it, excused)).collect();
         if !self.is_majority(findings.len(), self.stalls.len(), peers) {
             return None;
         }
@@ -191,8 +210,9 @@ impl Judge {
     }
 }
 
-fn stalls_too_often(report: &StallReport) -> bool {
-    report.yours >= SERIES_STALLS_MIN && report.yours >= report.others.saturating_mul(SLOW_FACTOR)
+fn stalls_too_often(report: &StallReport, excused: u32) -> bool {
+    let stalls = report.yours.saturating_sub(excused);
+    stalls >= SERIES_STALLS_MIN && stalls >= report.others.saturating_mul(SLOW_FACTOR)
 }
 
 fn is_delay_too_long(comparison: &DelayComparison, threshold: Duration) -> bool {
@@ -220,11 +240,7 @@ fn describe_stalls(report: StallReport, cause: StallCause) -> String {
 fn describe_delay(comparison: DelayComparison) -> String {
     let DelayComparison { yours, others } = comparison;
     let ms = |micros: u32| micros.div_ceil(1_000);
-    let sync_excess_us = yours.sync_us.saturating_sub(others.sync_us);
-    let round_trip_excess_us = yours.round_trip_us.saturating_sub(others.round_trip_us);
-    // A process that lacks CPU time also measures long syncs, so the disk must stand out.
-    let is_disk = sync_excess_us / 2 > round_trip_excess_us;
-    if is_disk {
+    if is_of_disk(&comparison) {
         let slow = ms(yours.sync_us);
         let usual = ms(others.sync_us);
         format!("its syncs take {slow} ms, against {usual} ms on its peers")
@@ -233,4 +249,11 @@ fn describe_delay(comparison: DelayComparison) -> String {
         let usual = ms(others.round_trip_us);
         format!("its network or CPU delays replies by {slow} ms, against {usual} ms on its peers")
     }
+}
+
+/// A process that lacks CPU time also measures long syncs, so the disk must stand out.
+fn is_of_disk(DelayComparison { yours, others }: &DelayComparison) -> bool {
+    let sync_excess_us = yours.sync_us.saturating_sub(others.sync_us);
+    let round_trip_excess_us = yours.round_trip_us.saturating_sub(others.round_trip_us);
+    sync_excess_us / 2 > round_trip_excess_us
 }

@@ -16,6 +16,7 @@
 //! A verdict only chooses among changes that are safe at any time, so a wrong one loses nothing.
 
 mod distance;
+mod handover_load;
 mod judge;
 mod observer;
 mod stall_history;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::BrokerId;
-use bellwether_protocol::peer::PeerDelay;
+use bellwether_protocol::peer::{PeerDelay, StallReport};
 use bellwether_replication::{Circumstances, Judge, Observer, SlownessLimits};
 
 /// A broker's share of each round trip, and its sync, in milliseconds.
@@ -11,19 +11,29 @@ type Speed = (u32, u32);
 
 const FAST: Speed = (0, 1);
 const SLOW_DISK: Speed = (0, 200);
+const BUSY: Speed = (80, 1);
 const NOBODY: [usize; 0] = [];
 
 struct Cluster {
     now: Instant,
     limits: SlownessLimits,
     brokers: [(Observer, Judge); 5],
+    /// The queue states that change in each tenth of a second, and their sum.
+    changing: u64,
+    state_changes: u64,
 }
 
 impl Cluster {
     fn new() -> Cluster {
         let (threshold, probation) = (Duration::from_millis(20), Duration::from_secs(10));
         let limits = SlownessLimits { threshold, probation };
-        Cluster { now: Instant::now(), limits, brokers: Default::default() }
+        Cluster {
+            now: Instant::now(),
+            limits,
+            brokers: Default::default(),
+            changing: 0,
+            state_changes: 0,
+        }
     }
 
     /// Three brokers in a rack each.
@@ -40,13 +50,16 @@ impl Cluster {
     fn run(&mut self, seconds: f64, speeds: &[Speed]) -> Vec<usize> {
         for _ in 0..(seconds * 10.0) as u32 {
             self.now += Duration::from_millis(100);
+            self.state_changes += self.changing;
             for from in 0..speeds.len() {
                 for to in (0..speeds.len()).filter(|to| *to != from) {
                     self.probe(from, to, speeds);
                 }
                 let other_is_slow = self.slow().iter().any(|slow| *slow != from);
                 let peers = speeds.len() - 1;
-                let circumstances = Circumstances { peers, other_is_slow, ..Default::default() };
+                let state_changes = self.state_changes;
+                let circumstances =
+                    Circumstances { peers, other_is_slow, state_changes, ..Default::default() };
                 self.brokers[from].1.poll(self.now, self.limits, circumstances);
             }
         }
@@ -153,4 +166,48 @@ fn zero_threshold_ends_a_verdict_and_prevents_the_next() {
     cluster.limits.threshold = Duration::ZERO;
     assert_eq!(cluster.run(0.1, &[SLOW_DISK, FAST, FAST]), NOBODY);
     assert_eq!(cluster.run(30.0, &[SLOW_DISK, FAST, FAST]), NOBODY);
+}
+
+/// Three brokers, of which the first has just been judged slow and hands over its queues.
+fn cluster_in_handovers() -> Cluster {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.run(3.0, &[BUSY, FAST, FAST]), [0]);
+    cluster.changing = 50;
+    cluster
+}
+
+#[test]
+fn broker_that_takes_over_is_judged_only_after_the_handovers() {
+    let mut cluster = cluster_in_handovers();
+    assert_eq!(cluster.run(8.0, &[FAST, BUSY, FAST]), [0]);
+    assert_eq!(cluster.run(20.0, &[FAST, BUSY, FAST]), NOBODY);
+    cluster.changing = 0;
+    assert_eq!(cluster.run(7.0, &[FAST, BUSY, FAST]), [1]);
+}
+
+#[test]
+fn handovers_excuse_no_disk_and_nothing_for_ever() {
+    assert!(cluster_in_handovers().run(3.0, &[FAST, SLOW_DISK, FAST]).contains(&1));
+    assert_eq!(cluster_in_handovers().run(140.0, &[FAST, BUSY, FAST]), [1]);
+    let mut without_verdict = Cluster { changing: 50, ..Cluster::new() };
+    assert_eq!(without_verdict.run(3.0, &[FAST, BUSY, FAST]), [1]);
+}
+
+#[test]
+fn stalls_during_handovers_do_not_count_after_them() {
+    let mut cluster = cluster_in_handovers();
+    let report_stalls = |cluster: &mut Cluster, yours| {
+        let report = StallReport { own_disk: 0, yours, others: 0 };
+        for peer in [0, 2] {
+            cluster.brokers[1].1.record_stalls(cluster.now, BrokerId(peer), report);
+        }
+        cluster.run(1.0, &[FAST; 3]).contains(&1)
+    };
+    assert!(!report_stalls(&mut cluster, 0));
+    assert!(!report_stalls(&mut cluster, 4));
+    cluster.changing = 0;
+    for _ in 0..10 {
+        assert!(!report_stalls(&mut cluster, 4));
+    }
+    assert!(report_stalls(&mut cluster, 7));
 }

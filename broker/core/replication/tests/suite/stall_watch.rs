@@ -99,6 +99,7 @@ impl Cluster {
         let Broker { stalls, judge } = &mut self.brokers[me];
         stalls.poll(self.now, LIMITS.threshold, disk);
         let circumstances = Circumstances {
+            state_changes: 0,
             peers: BROKERS - 1,
             other_is_slow: slow.iter().any(|slow| *slow != me),
             stall_cause: stalls.cause(self.now),

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use bellwether_protocol::ids::Offset;
+use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_replication::{Effect, Event, Warning};
 
@@ -39,8 +39,18 @@ impl ReplicatedLog {
         if !is_progress {
             self.describe_contents(ctx);
         }
+        let brings_state = matches!(event, Event::State { .. } | Event::Cas { .. });
+        let roles_before = if brings_state { self.roles() } else { None };
         self.replica.step(ctx.now, event, &mut effects);
+        if roles_before.is_some() && roles_before != self.roles() {
+            ctx.environment.metrics.queue_state_changes.increment();
+        }
         effects
+    }
+
+    /// The leader's epoch and the size of the ISR, as last read.
+    fn roles(&self) -> Option<(Epoch, usize)> {
+        self.replica.state().map(|(state, _)| (state.epoch, state.isr.len()))
     }
 
     #[must_use]

@@ -456,6 +456,8 @@ metrics! {
     Counter leases_withdrawn "bellwether_leases_withdrawn_total"
         "Times that a queue led by this broker lost its delivery lease because the replicas that \
          granted it changed or left.";
+    Counter queue_state_changes "bellwether_queue_state_changes_total"
+        "Changes of the leader or of the ISR's size that the replicas on this broker have seen.";
     Counter isr_shrinks "bellwether_isr_shrinks_total"
         "Replicas removed from the in-sync replicas (ISR) of queues led by this broker.";
     Counter isr_expands "bellwether_isr_expands_total"
@@ -471,6 +473,8 @@ metrics! {
     Counter replication_bytes_sent "bellwether_replication_bytes_sent_total" "Bytes of log batches sent to followers.";
     Counter replication_bytes_received "bellwether_replication_bytes_received_total"
         "Bytes of log batches received from leaders.";
+    Counter peer_frames_received "bellwether_peer_frames_received_total"
+        "Frames received from other brokers, without those of snapshots and client relays.";
     Counter peer_dials_refused "bellwether_peer_dials_refused_total"
         "Connection attempts to live brokers that were refused.";
     Gauge peer_connections "bellwether_peer_connections" "Established connections to other brokers.";
