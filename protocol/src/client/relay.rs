@@ -88,6 +88,14 @@ pub enum RelayRequest {
     /// `CatchUp` for a declaration that consists of these documents. A broker that has their versions
     /// answers at once. Older brokers read it as `CatchUp`, and all do if the list is empty.
     CatchUpOn(Vec<DocumentVersion>),
+    /// Answered with `Done` once the receiving broker has applied a topic log up to an offset. Older
+    /// brokers read it as `CatchUp`, so it is sent only once the upgrade is finalized.
+    CatchUpOnLog {
+        /// The topic log.
+        queue: QueueId,
+        /// The offset after the last record to apply.
+        end: u64,
+    },
     /// Asks what the receiving broker knows of the sender. Answered with `PeerReport`.
     CheckPeer {
         /// The sender.

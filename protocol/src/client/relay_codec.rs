@@ -10,7 +10,7 @@ use super::{
     RelayAttach, RelayCounts, RelayRequest, RelayRequeue, RequeueCause,
 };
 use crate::frame::FrameError;
-use crate::ids::OffsetRange;
+use crate::ids::{OffsetRange, QueueId};
 use crate::wire::{Items, put_struct_variant, put_variant, wire_enum, wire_struct};
 
 wire_struct!(RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow });
@@ -85,6 +85,10 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
         RelayRequest::CheckBinding(binding) => put_variant(out, kind::CHECK_BINDING, &[&**binding]),
         RelayRequest::CatchUp => put_variant(out, kind::CATCH_UP, &[]),
         RelayRequest::CatchUpOn(documents) => put_variant(out, kind::CATCH_UP, &[documents]),
+        RelayRequest::CatchUpOnLog { queue, end } => {
+            let documents: Vec<DocumentVersion> = Vec::new();
+            put_variant(out, kind::CATCH_UP, &[&documents, queue, end]);
+        }
         RelayRequest::CheckPeer { from, role } => put_variant(out, CHECK_PEER, &[from, role]),
         RelayRequest::Flush => put_variant(out, kind::FLUSH, &[]),
         RelayRequest::Announce(new) => put_struct_variant(out, kind::ANNOUNCE, &**new),
@@ -191,9 +195,13 @@ pub(super) fn take_relay_request(
         kind::CATCH_UP => {
             let documents: Vec<DocumentVersion> =
                 items.next_or_default("RelayCatchUp.documents")?;
-            match documents.is_empty() {
-                true => RelayRequest::CatchUp,
-                false => RelayRequest::CatchUpOn(documents),
+            let log: Option<QueueId> = items.next_or_default("RelayCatchUp.queue")?;
+            match log {
+                Some(queue) => {
+                    RelayRequest::CatchUpOnLog { queue, end: items.next("RelayCatchUp.end")? }
+                }
+                None if documents.is_empty() => RelayRequest::CatchUp,
+                None => RelayRequest::CatchUpOn(documents),
             }
         }
         CHECK_PEER => RelayRequest::CheckPeer {

@@ -68,7 +68,8 @@ pub enum Command {
     RevokeWill(Box<DelayedWill>),
     /// Discards a will on behalf of a node that has failed. The sender need not have joined.
     DiscardWillOf(NodeId, ConnectionId),
-    /// Asks a node for a `Pong`, which follows all commands that it has submitted so far.
+    /// Asks a node for a `Pong`, which follows all commands that it has submitted so far. A node that
+    /// names itself announces that it keeps unwanted messages out of the log for a short time.
     Ping(NodeId),
     /// Answers the `Ping` of that node with that command number.
     Pong(NodeId, u64),

@@ -15,6 +15,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{RoutingKey, VirtualHost};
 use bellwether_protocol::topic_log::is_topic_log_id;
+use bellwether_shard::inline_task::InlineTask;
 use bellwether_shard::shard::input::PublishOrigin;
 use bellwether_topics::Address;
 use futures::future::BoxFuture;
@@ -137,7 +138,8 @@ impl Service {
         if !is_needed {
             return None;
         }
-        Some(Address { topic: None, extra_keys: keys.iter().map(ToString::to_string).collect() })
+        let extra_keys = keys.iter().map(|key| key.printable().to_string()).collect();
+        Some(Address { topic: None, extra_keys })
     }
 
     /// Whether any shared publisher holds messages at an operator's cap.
@@ -178,7 +180,11 @@ impl Publisher {
                 command_outcomes: Arc::default(),
             });
             let running = Arc::clone(&publisher).run(Arc::clone(service), host.clone());
-            tokio::spawn(service.closed.clone().run_until_cancelled_owned(running));
+            let closed = service.closed.clone();
+            let running = async move {
+                closed.run_until_cancelled_owned(running).await;
+            };
+            tokio::spawn(InlineTask::new(running).temp_step(5)); // TEMP
             publisher
         };
         Arc::clone(service.publishers.lock().entry(host.clone()).or_insert_with(start))
@@ -219,6 +225,16 @@ impl Publisher {
                 outbound.finish_with_last(route, awaited);
             }
         }
+    }
+
+    /// Counts a message as routed by `route`, although no queue needs it.
+    pub fn count_skipped(&self, route: &Route, message: &Message<'_>) {
+        let state = &mut *self.state.lock();
+        if !std::mem::replace(&mut state.has_new, true) {
+            self.outcomes.arrived.notify_one();
+        }
+        state.published.count(message.body);
+        state.exchange_counts.add(&route.exchange, 1, route.queues.len(), false);
     }
 
     async fn run(self: Arc<Self>, service: Arc<Service>, host: VirtualHost) {

@@ -33,6 +33,7 @@ mod read_ahead;
 mod reader;
 mod refill;
 mod session;
+mod skipping;
 mod source;
 mod steward;
 mod takeover;
@@ -282,6 +283,14 @@ impl TopicSubscribers for Hubs {
     fn await_limits(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             join_all(self.loaded().iter().map(|hub| limits::await_settings(hub))).await;
+        })
+    }
+
+    fn await_offset(&self, queue: QueueId, end: u64) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let log = self.slots.lock().get(&queue).map(Slot::subscribe);
+            let Some(log) = log else { return false };
+            barriers::await_own_hub(log, end).await
         })
     }
 

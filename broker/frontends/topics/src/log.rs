@@ -11,7 +11,7 @@ use bellwether_topics::{
 use tokio::sync::Notify;
 
 use super::hub::Hub;
-use super::{Claimant, Session, barriers, takeover, unavailable};
+use super::{Claimant, Session, barriers, skipping, takeover, unavailable};
 
 /// How often a connect is repeated because another user's session has appeared or changed.
 const TAKEOVER_RETRIES: u32 = 3;
@@ -75,6 +75,12 @@ impl TopicLog {
     pub fn may_retain(&self, content: &Content) -> bool {
         let message = Message::new(content.clone(), self.now_ms());
         self.hub.machine().may_retain(&message)
+    }
+
+    /// Whether a QoS 0 message need not enter the log, because it is not retained and no acknowledged
+    /// subscription matches it.
+    pub fn may_skip(&self, content: &Content) -> bool {
+        skipping::may_skip(&self.hub, content)
     }
 
     /// Whether the stream refuses messages for lack of space. It still takes commands.

@@ -54,6 +54,10 @@ const CACHE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub(super) async fn run(hub: &Hub, end: u64) -> Result<Infallible, ErrorBody> {
     let machine = load::newest_state(hub, end, Until::Join).await?;
     let start = StreamPosition::Offset(machine.offset());
+    // The load reports no announcement.
+    for (_, broker) in machine.other_nodes() {
+        hub.skipping.note_announcement(broker, Instant::now());
+    }
     *hub.machine_mut() = machine;
     let mut source = Source::open(hub, start, StreamFilter::default()).await?;
     hub.set_subscription(Some(source.subscription()));
@@ -241,6 +245,7 @@ impl Reader<'_> {
             }
             Effect::Probed => hub.commands.tell(&Command::Tick),
             Effect::Pinged(node, number) => hub.commands.tell(&Command::Pong(node, number)),
+            Effect::Skips(broker) => hub.skipping.note_announcement(broker, Instant::now()),
             Effect::Evicted => self.failure = Some("the other brokers took this one for dead"),
             Effect::Snapshot(at) => hub.snapshots.lock().complete(at, Instant::now()),
             Effect::Count(_) if !self.counts || !self.has_joined => {}

@@ -105,7 +105,9 @@ impl Session {
         self.hub.feed.ensure(&self.hub.service, &self.hub.host).await?;
         let stored = self.ask_each(changes).await?;
         self.is_paused.store(true, Ordering::Relaxed);
+        let needed = self.hub.machine().offset();
         let propagated = self.propagate().await;
+        barriers::await_skipping_brokers(&self.hub, needed).await;
         self.is_paused.store(false, Ordering::Relaxed);
         self.mailbox.wake.notify_one();
         propagated?;

@@ -56,6 +56,12 @@ pub trait TopicSubscribers: Send + Sync {
     fn await_limits(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
+
+    /// Waits, for a few seconds at most, until this broker has applied a topic log below `end`.
+    /// Returns whether it has.
+    fn await_offset(&self, _queue: QueueId, _end: u64) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
 }
 
 impl Catalog {
@@ -153,6 +159,20 @@ impl Catalog {
         if let Some(subscribers) = self.shared.topic_subscribers.get().and_then(Weak::upgrade) {
             subscribers.await_limits().await;
         }
+    }
+
+    /// See [`TopicSubscribers::await_offset`].
+    ///
+    /// # Errors
+    /// This broker has not got that far.
+    pub async fn await_topic_log(&self, queue: QueueId, end: u64) -> Result<(), ErrorBody> {
+        if let Some(subscribers) = self.shared.topic_subscribers.get().and_then(Weak::upgrade)
+            && subscribers.await_offset(queue, end).await
+        {
+            return Ok(());
+        }
+        let text = "this broker is loading the topic log or lags behind it; ask again";
+        Err(ErrorBody::not_done(ErrorCode::TimedOut, text))
     }
 
     /// Whether a mandatory publish must wait until this starting broker has loaded the topic log. It

@@ -7,6 +7,7 @@ mod large_messages;
 mod operations;
 mod protocol;
 mod salvage;
+mod skipping;
 mod topic_log;
 mod unclean;
 mod wills;

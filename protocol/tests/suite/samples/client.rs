@@ -745,6 +745,7 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
             "RelayCatchUpOn",
             RelayRequest::CatchUpOn(vec![DocumentVersion { path: "/p".into(), version: 3 }]),
         ),
+        ("RelayCatchUpOnLog", RelayRequest::CatchUpOnLog { queue, end: 9 }),
         ("CheckPeer", RelayRequest::CheckPeer { from: leader, role: BrokerRole::LeftBehind }),
         ("RelayFlush", RelayRequest::Flush),
         ("AnnounceFence", RelayRequest::AnnounceFence { queue, fence: FENCE }),

@@ -164,7 +164,7 @@ impl Broker {
             Effect::Pinged(node, number) => _ = self.writer.push(&Command::Pong(node, number)),
             Effect::Probed => _ = self.writer.push(&Command::Tick),
             Effect::Snapshot(at) => self.replaced_below = self.replaced_below.max(at),
-            Effect::Count(_) => {}
+            Effect::Count(_) | Effect::Skips(_) => {}
             Effect::Evicted => {
                 world.outcome.evictions += 1;
                 return false;

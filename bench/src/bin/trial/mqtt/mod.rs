@@ -5,6 +5,7 @@ mod device;
 mod fan_in;
 mod fan_out;
 pub mod fleet;
+mod paced;
 mod rate;
 mod servers;
 mod sessions;
@@ -25,7 +26,7 @@ use sessions::Sessions;
 pub struct Options {
     #[arg(long, value_delimiter = ',', default_value = "bellwether,rabbitmq,mosquitto")]
     systems: Vec<System>,
-    #[arg(long, value_delimiter = ',', default_value = "connect,failover,fan-out,fan-in")]
+    #[arg(long, value_delimiter = ',', default_value = "connect,failover,fan-out,fan-in,paced")]
     rows: Vec<Row>,
     /// Clients for connect and failover, as far as the open-file limit allows
     #[arg(long, default_value_t = 45_000)]
@@ -46,7 +47,8 @@ pub struct Options {
     /// Unacknowledged messages of each publisher in fan-in
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=100))]
     window: u16,
-    /// Duration of each of the three samples of fan-out and fan-in
+    /// Duration of each of the three samples of fan-out and fan-in. Those of paced last three times
+    /// as long
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
 }
@@ -62,6 +64,8 @@ enum Row {
     FanOut,
     /// QoS 1 from many publishers into a queue with three replicas
     FanIn,
+    /// No load, QoS 0 that nobody subscribes to, and one subscription at a time
+    Paced,
 }
 
 #[derive(Default)]
@@ -79,12 +83,17 @@ pub async fn run(options: &Options, dir: Option<&Path>) -> Result<bool> {
     for &system in &options.systems {
         let wants = |row| {
             // Mosquitto has neither a cluster nor queues.
-            let applies = system != System::Mosquitto || matches!(row, Row::Connect | Row::FanOut);
+            let applies = system != System::Mosquitto || !matches!(row, Row::Failover | Row::FanIn);
             applies && options.rows.contains(&row)
         };
         if wants(Row::Connect) || wants(Row::Failover) {
             let servers = Servers::start(system, dir.map(|dir| dir.join("sessions"))).await?;
             report.measure_sessions(servers, options, wants(Row::Failover)).await?;
+        }
+        if wants(Row::Paced) {
+            let servers = Servers::start(system, dir.map(|dir| dir.join("paced"))).await?;
+            let costs = paced::run(&servers, 3 * Duration::from_secs(options.seconds)).await;
+            report.add(&servers, Row::Paced, costs);
         }
         if wants(Row::FanIn) || wants(Row::FanOut) {
             let servers = Servers::start(system, dir.map(|dir| dir.join("rates"))).await?;

@@ -25,6 +25,7 @@ mod will_progress;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellwether_protocol::ids::BrokerId;
 use serde::{Deserialize, Serialize};
 
 use crate::filter_tree::FilterTree;
@@ -59,6 +60,8 @@ pub enum Effect {
     Probed,
     /// This node must append a [`Command::Pong`] with these values.
     Pinged(NodeId, u64),
+    /// The node of this other broker has announced that it keeps unwanted messages out of the log.
+    Skips(BrokerId),
     /// This node's connections have lost their sessions. The broker must start a new node.
     Evicted,
     /// The log holds a complete snapshot, which replaces the commands below this offset.

@@ -97,8 +97,15 @@ impl Machine {
     }
 
     pub(super) fn ping(&mut self, from: NodeId, to: NodeId, number: u64) {
+        if from == self.node {
+            return;
+        }
         if to == self.node {
             self.effects.push(Effect::Pinged(from, number));
+        } else if to == from
+            && let Some(node) = self.state.nodes.get(&from)
+        {
+            self.effects.push(Effect::Skips(BrokerId(node.broker)));
         }
     }
 

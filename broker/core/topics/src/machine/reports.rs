@@ -191,9 +191,19 @@ impl Machine {
             body: Bytes::new(),
             address: Some(Address { topic: None, extra_keys }.into()),
         };
-        let message = Message::new(content, 0);
-        self.index.filters.has_match(&message, self.dots())
-            || self.index.remote_filters.has_match(&message, self.dots())
+        self.has_match(&Message::new(content, 0))
+    }
+
+    /// Whether any node would deliver or retain this message, if it were the log's next record.
+    #[must_use]
+    pub fn wants(&self, content: &Content) -> bool {
+        let message = Message::new(content.clone(), 0);
+        message.retain || self.has_match(&message)
+    }
+
+    fn has_match(&self, message: &Message) -> bool {
+        self.index.filters.has_match(message, self.dots())
+            || self.index.remote_filters.has_match(message, self.dots())
     }
 
     /// How many subscriptions this node has loaded or added.

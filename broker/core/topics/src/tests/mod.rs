@@ -108,6 +108,7 @@ impl Node {
             Effect::Answer(_, answer) => last = Some(answer),
             Effect::Probed
             | Effect::Pinged(..)
+            | Effect::Skips(_)
             | Effect::Evicted
             | Effect::Snapshot(_)
             | Effect::Count(_) => {}

@@ -8,6 +8,7 @@ use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_cluster::stats::ListedConnection;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, RoutingKey};
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_routing::Route::{ByHeaders, To};
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::telemetry::memory::Pool;
@@ -176,7 +177,7 @@ impl Connection {
                 Ok((route, _)) => Ok(route),
                 Err(_) if exchange.is_default() => {
                     client.check_names_no_session(&key)?;
-                    Ok(Arc::new(Route::new(permit, exchange, key, Vec::new())))
+                    Ok(Arc::new(Route::new(permit, exchange, key.printable(), Vec::new())))
                 }
                 Err(error) if error.code == ErrorCode::NoSuchExchange => {
                     Err(not_found("exchange", exchange.as_str(), &client.host))
@@ -218,6 +219,22 @@ impl Connection {
         let extras = Extras { address, holder: holder.as_ref(), ..Extras::default() };
         self.pass_to_publisher(number, undeferred.as_ref().unwrap_or(route), message, extras);
         self.count_publish(route);
+    }
+
+    /// Like [`Connection::publish_addressed`] without a tag, for a message that the topic log of its
+    /// route does not need. It does not count as unroutable.
+    pub fn publish_without_log(&mut self, route: &Arc<Route>, message: &Message<'_>) {
+        if route.queues.iter().copied().all(is_topic_log_id) {
+            let Client { service, host, .. } = &self.client;
+            let publisher =
+                self.publishing.publisher.get_or_insert_with(|| Publisher::of(service, host));
+            publisher.count_skipped(route, message);
+            self.count_publish(route);
+        } else {
+            let mut rest = Route::clone(route);
+            rest.queues.retain(|queue| !is_topic_log_id(*queue));
+            self.publish_addressed(&Arc::new(rest), message, None, None);
+        }
     }
 
     /// Like [`Connection::publish_addressed`], but the answer waits for no other publish. Returns
@@ -343,9 +360,11 @@ fn look_up(
 ) -> Result<(Arc<Route>, bool), ErrorBody> {
     let catalog = &client.service.catalog;
     let host = &client.host;
+    let stored_key =
+        if key.as_str().len() > NAME_BYTES_MAX { key.shortened() } else { key.printable() };
     let (mut targets, is_reusable) = match catalog.route(host, exchange, key)? {
-        // A shortened key could be taken for another one.
-        To(targets) => (targets, key.as_str().len() <= NAME_BYTES_MAX),
+        // A key that is stored in another form could be taken for that one.
+        To(targets) => (targets, stored_key == *key),
         ByHeaders => {
             (catalog.route_keys(host, exchange, std::slice::from_ref(key), headers)?, false)
         }
@@ -357,11 +376,7 @@ fn look_up(
     let run_limit = catalog.run_limit(&targets);
     let route = Route {
         exchange: exchange.clone(),
-        routing_key: if key.as_str().len() > NAME_BYTES_MAX {
-            key.shortened()
-        } else {
-            key.clone()
-        },
+        routing_key: stored_key,
         deduplicating: client.deduplicating(&targets.queues),
         queues: targets.queues,
         run_limit,

@@ -55,6 +55,8 @@ pub(super) struct Connection {
     encoder: Encoder,
     receive_max: u16,
     log: TopicLog,
+    /// The last turn in which a QoS 0 message could not skip the log.
+    used_log_at: Option<std::time::Instant>,
     /// Only `operation` shares it.
     session: Arc<Session>,
     wake: Arc<Notify>,
@@ -98,6 +100,7 @@ impl Connection {
             encoder: Encoder::for_client(connect),
             receive_max: connect.receive_max,
             log: joined.log,
+            used_log_at: None,
             session: Arc::new(joined.session),
             wake: joined.wake,
             importer: Importer::for_client(connect, &joined.permissions.user_name()),

@@ -171,6 +171,8 @@ impl Connection {
         let tag = (flags.qos > 0).then(|| self.answers.next_tag());
         if is_staged && route.queues.is_empty() {
             self.transport.confirm_unsent(&route, &message, tag);
+        } else if self.may_skip_log(flags, &content, &route) {
+            self.transport.publish_without_log(&route, &message);
         } else {
             self.transport.publish_addressed(&route, &message, tag, content.address.as_deref());
         }
@@ -180,6 +182,21 @@ impl Connection {
         // A shared body would keep the whole read buffer allocated.
         let body = Bytes::copy_from_slice(&content.body);
         Ok(State::Staged(Box::new(Content { body, ..content })))
+    }
+
+    /// Whether the topic log can do without a message of this route.
+    fn may_skip_log(&mut self, flags: Flags, content: &Content, route: &Route) -> bool {
+        let is_candidate = flags.qos == 0 && !flags.retain && route.queues.contains(&self.log.id());
+        // The messages of one turn share an append, so a busy publisher saves the matching.
+        let now = self.transport.now;
+        if !is_candidate || self.used_log_at == Some(now) {
+            return false;
+        }
+        let may_skip = content.address.is_none() && self.log.may_skip(content);
+        if !may_skip {
+            self.used_log_at = Some(now);
+        }
+        may_skip
     }
 
     /// At QoS 0, only closing the connection can report a refusal.

@@ -135,6 +135,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 service.catalog.load_versions(documents, load_deadline()).await?;
                 Ok(Response::Done)
             }),
+            RelayRequest::CatchUpOnLog { queue, end } => self.answer_later(id, async move {
+                service.catalog.await_topic_log(queue, end).await.map(|()| Response::Done)
+            }),
             RelayRequest::Announce(announcement) => self.answer_later(id, async move {
                 service.catalog.load_announced(*announcement, load_deadline()).await?;
                 Ok(Response::Done)

@@ -53,6 +53,11 @@ impl Progress {
     pub fn advance(&self, offset: u64) {
         self.applied.send_replace(offset);
     }
+
+    pub async fn await_applied(&self, offset: u64) {
+        let mut applied = self.applied.subscribe();
+        applied.wait_for(|applied| *applied >= offset).await.expect("`self` holds the sender");
+    }
 }
 
 /// Replaces the receiver of the publish's outcome.

@@ -47,6 +47,11 @@ impl FullSessions {
         self.in_flight.lock().release_below(offset);
         self.progress.advance(offset);
     }
+
+    /// Waits until the hub has applied the records below `offset`.
+    pub async fn await_applied(&self, offset: u64) {
+        self.progress.await_applied(offset).await;
+    }
 }
 
 /// See [`bellwether_shard::shard::full_sessions::SessionPort::decide`].

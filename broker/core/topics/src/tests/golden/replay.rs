@@ -82,7 +82,11 @@ impl Replay {
             Effect::Answer(_, Answer::Connected(resumed)) => self.effects.add(resumed.is_present),
             Effect::Answer(_, answer) => self.effects.add(format!("{answer:?}")),
             Effect::Count(count) => self.evicted += u64::from(count == Count::SessionEvicted),
-            Effect::Probed | Effect::Pinged(..) | Effect::Evicted | Effect::Snapshot(_) => {}
+            Effect::Probed
+            | Effect::Pinged(..)
+            | Effect::Skips(_)
+            | Effect::Evicted
+            | Effect::Snapshot(_) => {}
         }
     }
 
