@@ -40,7 +40,6 @@ class UnfinishedUploads(Standalone):
     frame_timeout = "3s"
 
     def test_they_block_another_virtual_host_only_for_the_frame_timeout(self) -> None:
-        """Their own deadline is a minute later, which exceeds the publisher's timeout."""
         client = self.mqtt("other")
         self.fill_memory()
         self.assertTrue(client.publish("news", "passes"))

@@ -351,22 +351,10 @@ class Uploads(TenantTest):
         connection._impl._transport._sock.sendall(b"".join(frame.marshal() for frame in frames))
         return connection
 
-    def test_stalled_uploads_leave_room_and_a_waiting_publisher_is_told(self):
+    def test_stalled_uploads_hold_only_what_has_arrived(self):
         self.add_tenant("studio")
-        blocked = []
-
-        def is_one_blocked():
-            connection = self.begin_upload(16_000_000)
-            connection.add_on_connection_blocked_callback(lambda _, frame: blocked.append(frame))
-            connections.append(connection)
-            for one in connections:
-                one.process_data_events(0)
-            return blocked
-
-        connections = []
-        eventually("an upload waits", is_one_blocked)
-        self.assertIn("large messages", blocked[0].method.reason)
-        self.assertTrue(is_confirmed(self.channel(), "", "videos", b"v" * 200_000))
+        connections = [self.begin_upload(16_000_000) for _ in range(40)]
+        self.assertTrue(is_confirmed(self.channel(), "", "videos", b"v" * 16_000_000))
         self.add_tenant("shop")
         self.assertTrue(is_confirmed(self.channel(), "", "invoices", b"i" * 16_000_000))
         connections[0].process_data_events(0)

@@ -4,8 +4,9 @@
 //! **A hidden header never overrides what is visible, and never repeats the effect of a publish.**
 //!
 //! - An *exact form* keeps what the conversion between protocols would lose: the [`Envelope`], the
-//!   [sections] of AMQP 1.0, and MQTT's topic and properties. It travels everywhere. Each of its
-//!   fields counts only while it converts to the message's visible key, property or header.
+//!   [sections] of AMQP 1.0, a key with control characters, and MQTT's topic and properties. It
+//!   travels everywhere. Each of its fields counts only while it converts to the message's visible
+//!   key, property or header.
 //! - An *effect* belongs to one publish:
 //!
 //! | Effect | Republish | Dead letter | Link |

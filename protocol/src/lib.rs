@@ -20,6 +20,8 @@ pub mod kept;
 pub mod message;
 pub mod names;
 mod owned_producer;
+#[doc(hidden)]
+pub mod pace;
 pub mod partitions;
 pub mod peer;
 pub mod publishing_ids;
@@ -27,6 +29,8 @@ pub mod reported_log;
 pub mod saved;
 pub mod scram;
 pub mod secret;
+#[doc(hidden)]
+pub mod sent_key;
 pub mod sparkplug;
 pub mod stream;
 pub mod topic_log;

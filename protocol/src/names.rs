@@ -9,6 +9,9 @@ pub const NAME_BYTES_MAX: usize = 255;
 /// The exchange to which brokers publish their events.
 pub const EVENT_EXCHANGE: &str = "amq.rabbitmq.event";
 
+/// What stands for a control character in the printable form of a routing key.
+pub(crate) const CONTROL_STAND_IN: char = '?';
+
 /// Why a name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
@@ -43,13 +46,18 @@ fn check(what: &'static str, name: &str, may_be_empty: bool) -> Result<(), Inval
     if name.len() > NAME_BYTES_MAX {
         return Err(InvalidName::TooLong { what, bytes: name.len() });
     }
-    // Hot path: names are checked for every frame and record. A fold without an early exit can be
-    // vectorized.
-    let is_printable_ascii = name.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
-    if !is_printable_ascii && name.chars().any(char::is_control) {
+    if !is_printable(name) {
         return Err(InvalidName::ControlCharacter { what, name: name.to_owned() });
     }
     Ok(())
+}
+
+#[inline]
+fn is_printable(name: &str) -> bool {
+    // Hot path: names are checked for every frame and record. A fold without an early exit can be
+    // vectorized.
+    let is_printable_ascii = name.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    is_printable_ascii || !name.chars().any(char::is_control)
 }
 
 fn first_name_bytes(text: &str) -> &str {
@@ -186,6 +194,34 @@ impl RoutingKey {
             rest = &rest[part.len()..];
         }
         Ok(RoutingKey(Arc::from(key)))
+    }
+
+    /// A publisher's key that may have control characters, for routing. Only its
+    /// [`RoutingKey::printable`] form may be sent or stored as a routing key.
+    #[doc(hidden)]
+    pub fn as_sent(key: &str) -> Result<RoutingKey, InvalidName> {
+        if key.len() > NAME_BYTES_MAX {
+            return Err(InvalidName::TooLong { what: "routing key", bytes: key.len() });
+        }
+        Ok(RoutingKey(Arc::from(key)))
+    }
+
+    /// Whether the key has no control character.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_printable(&self) -> bool {
+        is_printable(&self.0)
+    }
+
+    /// The key with `?` for each control character.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn printable(&self) -> RoutingKey {
+        if self.is_printable() {
+            return self.clone();
+        }
+        let shown = |letter: char| if letter.is_control() { CONTROL_STAND_IN } else { letter };
+        RoutingKey(self.0.chars().map(shown).collect::<String>().into())
     }
 
     /// The characters that fit in [`NAME_BYTES_MAX`] bytes.

@@ -65,6 +65,7 @@ impl Admission {
         key: &RoutingKey,
     ) -> Result<AddressPermit, Refusal> {
         let rights = self.rights();
+        let key = &key.printable();
         self.permit("publish to", &target(exchange, key), rights.may_publish(exchange, key))?;
         Ok(AddressPermit { spares_subscribers: rights.must_spare_subscribers(exchange, key) })
     }

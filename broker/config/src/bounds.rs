@@ -26,8 +26,8 @@ pub struct Bounds {
     /// Average accept rate; 0 is unlimited. Excess connections wait in the listen backlog. Default:
     /// 2,000.
     pub accepts_per_second_max: u32,
-    /// Time allowed from a frame's first byte to its last, plus one second per 256 KiB. Raise it
-    /// for clients on unreliable networks. Default: 10 s.
+    /// The time over which an incomplete frame must arrive at 1 kB a second. Raise it for clients
+    /// on unreliable networks. Default: 10 s.
     pub frame_timeout: Duration,
     /// A client that reads none of its pending output for this long is disconnected. Default: 15 s.
     pub write_timeout: Duration,

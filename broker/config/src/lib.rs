@@ -179,7 +179,7 @@ pub struct Timing {
     /// Client heartbeat interval. A connection that is silent for twice as long is closed. Raise it
     /// for clients on unreliable networks. Default: 10 s.
     pub heartbeat: Duration,
-    /// Time allowed for a new connection's handshake, including TLS and login. Default: 5 s.
+    /// Time allowed for a new connection's handshake, including TLS and login. Default: 10 s.
     pub handshake_timeout: Duration,
 }
 
@@ -195,7 +195,7 @@ impl Default for Timing {
             drain_timeout: Duration::from_secs(30),
             replace_after: Some(Duration::from_secs(600)),
             heartbeat: Duration::from_secs(10),
-            handshake_timeout: Duration::from_secs(5),
+            handshake_timeout: Duration::from_secs(10),
         }
     }
 }

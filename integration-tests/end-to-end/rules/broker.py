@@ -37,14 +37,15 @@ LIMITS = {
 
 @contextmanager
 def large_uploads(connection: Any) -> Iterator[None]:
-    """Begins uploads for which the broker reserves more than a memory limit of 96 MiB."""
+    """Sends most of seven large bodies, which take more than a memory limit of 96 MiB."""
     channels = [connection.channel().channel_number for _ in range(7)]
     with connection._impl._transport._sock as wire, closing(connection._impl.ioloop):
+        wire.settimeout(TIMEOUT_SECONDS)
         for channel in channels:
             method = pika.frame.Method(channel, pika.spec.Basic.Publish(routing_key="none"))
             header = pika.frame.Header(channel, 16_000_000, pika.BasicProperties())
-            body = pika.frame.Body(channel, bytes(1000))
-            wire.sendall(method.marshal() + header.marshal() + body.marshal())
+            body = pika.frame.Body(channel, bytes(100_000)).marshal()
+            wire.sendall(method.marshal() + header.marshal() + body * 159)
         yield
 
 

@@ -7,10 +7,12 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody};
 use axum::http::StatusCode;
 use bellwether_client::admin::UserName;
-use bytes::Bytes;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use bellwether_protocol::pace::{Pace, is_slow};
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
 
 use crate::error::ApiError;
 
@@ -32,7 +34,16 @@ const LARGE_TOTAL_BYTES: usize = 2 * LARGE.bytes;
 #[derive(Clone, Copy)]
 pub(super) struct Limit {
     bytes: usize,
+    /// The time over which the body must keep the lowest [`Pace`].
     time: Duration,
+}
+
+/// A body that is being read.
+struct Arriving {
+    body: Body,
+    limit: Limit,
+    received: BytesMut,
+    pace: Pace,
 }
 
 pub(super) struct BodyReader {
@@ -63,11 +74,28 @@ impl BodyReader {
             || path.ends_with("/import");
         let limit = if is_large { LARGE } else { ORDINARY };
         let expected = limit.expected_bytes(&body)?;
-        let permit = match expected > ORDINARY.bytes {
-            true => Some(self.reserve(user, expected).await?),
-            false => None,
-        };
-        Ok((limit.read(body).await?, permit))
+        if expected <= ORDINARY.bytes {
+            return Ok((limit.read(body).await?, None));
+        }
+        // Fast bodies that reserved only what has arrived could wait for each other.
+        let mut held = self.reserve(user, expected).await?;
+        let began = Instant::now();
+        let mut arriving = Arriving::new(limit, body);
+        while arriving.read_part().await? {
+            let arrived = arriving.received.len();
+            let reserved = held[0].num_permits();
+            if arrived > reserved {
+                let more = self.reserve(user, arrived - reserved).await?;
+                for (permit, more) in held.iter_mut().zip(more) {
+                    permit.merge(more);
+                }
+            } else if is_slow(arrived as u64, began.elapsed()) {
+                for permit in &mut held {
+                    drop(permit.split(reserved - arrived));
+                }
+            }
+        }
+        Ok((arriving.received.freeze(), Some(held)))
     }
 
     async fn reserve(&self, user: &UserName, bytes: usize) -> Result<Reservation, ApiError> {
@@ -97,15 +125,9 @@ impl BodyReader {
 impl Limit {
     pub async fn read(self, body: Body) -> Result<Bytes, ApiError> {
         self.expected_bytes(&body)?;
-        match tokio::time::timeout(self.time, Limited::new(body, self.bytes).collect()).await {
-            Ok(Ok(body)) => Ok(body.to_bytes()),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(self.too_large()),
-            Ok(Err(error)) => Err(ApiError::bad_request(format!("unreadable body: {error}"))),
-            Err(_) => {
-                let reason = format!("the body did not arrive within {:?}", self.time);
-                Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", reason))
-            }
-        }
+        let mut arriving = Arriving::new(self, body);
+        while arriving.read_part().await? {}
+        Ok(arriving.received.freeze())
     }
 
     /// The announced length, or the limit for a chunked body.
@@ -121,9 +143,60 @@ impl Limit {
     }
 }
 
+impl Arriving {
+    fn new(limit: Limit, body: Body) -> Arriving {
+        let pace = Pace::new(limit.time, Instant::now().into_std(), 0);
+        Arriving { body, limit, received: BytesMut::new(), pace }
+    }
+
+    /// Returns `false` at the end of the body.
+    async fn read_part(&mut self) -> Result<bool, ApiError> {
+        let Ok(next) = timeout_at(self.pace.deadline().into(), self.body.frame()).await else {
+            let time = self.limit.time;
+            let reason = format!("the body arrived at less than 1 kB a second for {time:?}");
+            return Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", reason));
+        };
+        let Some(frame) = next else { return Ok(false) };
+        let frame =
+            frame.map_err(|error| ApiError::bad_request(format!("unreadable body: {error}")))?;
+        let data = frame.into_data().unwrap_or_default();
+        if self.received.len() + data.len() > self.limit.bytes {
+            return Err(self.limit.too_large());
+        }
+        self.received.extend_from_slice(&data);
+        self.pace.record(Instant::now().into_std(), self.received.len() as u64);
+        Ok(true)
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt;
+
     use super::*;
+
+    /// A chunked body that arrives in `parts` of `bytes`, one each second.
+    fn paced(parts: usize, bytes: usize) -> Body {
+        Body::from_stream(futures::stream::iter(0..parts).then(move |_| async move {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Ok::<_, std::io::Error>(vec![0; bytes])
+        }))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_body_arrives_and_does_not_delay_a_fast_one() {
+        let reader = BodyReader::default();
+        let user = UserName::new("camera").unwrap();
+        let read = async |body| reader.read(&user, "/api/definitions", body).await;
+        let fast = async {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            read(Body::from(vec![0; LARGE.bytes / 2])).await.unwrap().0.len()
+        };
+        let (slow, fast) = tokio::join!(read(paced(500, 2_000)), fast);
+        assert_eq!((slow.unwrap().0.len(), fast), (1_000_000, LARGE.bytes / 2));
+        assert!(read(paced(500, 900)).await.is_err());
+        assert!(ORDINARY.read(paced(2, ORDINARY.bytes)).await.is_err());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn one_user_leaves_room_for_the_largest_body_of_another() {

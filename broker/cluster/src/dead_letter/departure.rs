@@ -5,6 +5,7 @@ use bellwether_protocol::amqp_properties::{BLIND_KEYS, Envelope, Property, Prope
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::hidden_headers;
 use bellwether_protocol::names::RoutingKey;
+use bellwether_protocol::sent_key::{self, SENT_KEY};
 use bellwether_shard::shard::dead_letter_port::{DeadMessages, SourceQueue};
 use bytes::Bytes;
 
@@ -54,7 +55,7 @@ impl<'a> Departure<'a> {
             // Keep undecodable headers as they are rather than replace them with `x-death`.
             Some(Err(_)) => return encoded,
         };
-        let routing_keys = &self.prepare(&mut headers);
+        let routing_keys = &printable(&self.prepare(&mut headers));
         // An `expiration` of 0 is stored as a TTL of 1 ms.
         let is_zero = || amqp_property(&headers, Property::Expiration) == Some(b"0");
         let death = Death {
@@ -81,7 +82,9 @@ impl<'a> Departure<'a> {
         if !self.source.is_delay_queue {
             hidden_headers::end_effects(headers);
         }
-        let mut keys = vec![self.dead.routing_key.clone()];
+        let stored = &self.dead.routing_key;
+        let sent = headers.0.get(SENT_KEY).and_then(|header| sent_key::exact_form(stored, header));
+        let mut keys = vec![sent.unwrap_or_else(|| stored.clone())];
         if let Some(copies) = listed_keys(headers, CC) {
             keys.extend(copies);
             if self.source.routing_key.is_some() {
@@ -90,14 +93,20 @@ impl<'a> Departure<'a> {
         }
         if self.source.routing_key.is_some() {
             headers.0.remove(BLIND_KEYS);
+            headers.0.remove(SENT_KEY);
         }
         keys
     }
 }
 
-/// The keys of `CC` and `BCC`.
+/// The keys of `CC` and `BCC`, in their printable form.
 pub(super) fn extra_keys(headers: &Headers) -> Vec<RoutingKey> {
-    [CC, BLIND_KEYS].into_iter().filter_map(|name| listed_keys(headers, name)).flatten().collect()
+    let lists = [CC, BLIND_KEYS].into_iter().filter_map(|name| listed_keys(headers, name));
+    lists.flat_map(|keys| printable(&keys)).collect()
+}
+
+fn printable(keys: &[RoutingKey]) -> Vec<RoutingKey> {
+    keys.iter().map(RoutingKey::printable).collect()
 }
 
 /// `None` for a message from a native client, in which `CC` is an ordinary header.
@@ -105,7 +114,7 @@ fn listed_keys(headers: &Headers, name: &str) -> Option<Vec<RoutingKey>> {
     let HeaderValue::List(copies) = headers.0.get(name)? else { return None };
     amqp_property(headers, Property::Headers)?;
     let keys = copies.iter().filter_map(|key| match key {
-        HeaderValue::Text(key) => RoutingKey::new(key).ok(),
+        HeaderValue::Text(key) => RoutingKey::as_sent(key).ok(),
         _ => None,
     });
     Some(keys.collect())

@@ -103,7 +103,7 @@ impl Connection {
         let timers = [self.beat_at(), self.sessions.check_at(&self.cx), memory_check_at];
         let event = self.cx.connection.wait(reads, timers.into_iter().flatten().min()).await?;
         if !reads {
-            self.partial_memory.restart(self.cx.connection.now);
+            self.partial_memory.restart();
             self.sessions.note_reading_paused(self.cx.connection.now);
         }
         self.handle_event(event)
@@ -170,6 +170,8 @@ impl Connection {
         self.partial_memory.waits = partial <= 3 * FRAME_BYTES_MAX as u64;
         let updated = self.partial_memory.update(partial);
         let has_memory = updated.map_err(|text| Ending::Limit(text.to_owned()))?;
+        let paced = self.partial_memory.check_pace(connection.socket.received);
+        paced.map_err(|text| Ending::Limit(text.to_owned()))?;
         let small_partial = partial - self.partial_memory.bytes();
         self.waiting_memory.set(waiting_bytes.get() + small_partial);
         Ok(has_memory && waiting_bytes.get() < limits.producer_credit_bytes)

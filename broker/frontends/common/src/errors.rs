@@ -60,6 +60,11 @@ pub fn routing_key(key: &str) -> Result<RoutingKey, Exception> {
     RoutingKey::new(key).map_err(invalid)
 }
 
+/// The key of a publish, which may have control characters.
+pub fn publish_key(key: &str) -> Result<RoutingKey, Exception> {
+    RoutingKey::as_sent(key).map_err(invalid)
+}
+
 /// RabbitMQ strips CR and LF from names.
 fn without_line_breaks(name: &str) -> String {
     name.replace(['\r', '\n'], "")

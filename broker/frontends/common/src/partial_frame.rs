@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::BrokerConfig;
-use bellwether_shard::telemetry::memory::{Pool, Upload, Uploader};
+use bellwether_protocol::pace::Pace;
+use bellwether_shard::telemetry::memory::{Upload, Uploader};
 use bellwether_shard::telemetry::metrics::Metrics;
 
 /// Input beyond this size belongs to the pool for large frames.
 const LARGE_BYTES: u64 = 128 * 1024;
 /// How far the frames that cannot wait may exceed the pool.
 const OVERDRAFT_FACTOR: u64 = 2;
-/// Minimum transfer rate, on top of the frame timeout.
-const BYTES_PER_SECOND: u64 = 256 * 1024;
 
 pub struct PartialFrame {
     metrics: Arc<Metrics>,
     uploader: Uploader,
     upload: Option<Upload>,
     timeout: Duration,
-    since: Instant,
+    /// Set while a large frame is being read.
+    pace: Option<Pace>,
     /// Whether a new frame waits for memory. One that a WebSocket already holds must not, because
     /// it would keep the memory that it waits for.
     pub waits: bool,
@@ -33,7 +33,7 @@ impl PartialFrame {
             uploader,
             upload: None,
             timeout: config.limits.bounds.frame_timeout,
-            since: Instant::now(),
+            pace: None,
             waits: true,
         }
     }
@@ -61,38 +61,46 @@ impl PartialFrame {
             return Ok(false);
         }
         let upload = self.upload.get_or_insert_with(|| self.uploader.begin());
-        if before == 0 || upload.is_waiting() {
-            self.since = Instant::now();
-        }
         if before == 0 && !self.waits {
             upload.overdraw(bytes);
         }
-        if !upload.grow(bytes) {
+        if !upload.grow(bytes, bytes) {
+            self.pace = None;
             return Ok(false);
         }
-        let is_far_beyond = |pool| memory.held(Pool::Frames).get() > pool * OVERDRAFT_FACTOR;
-        if bytes > before
-            && upload.is_overdrawn()
-            && memory.limit_of(Pool::Frames).is_some_and(is_far_beyond)
-        {
+        if bytes > before && upload.is_far_beyond_pool(OVERDRAFT_FACTOR) {
             self.finish();
             return Err("too many large messages are being sent at once (memory-limit)");
         }
-        let transfer_time = Duration::from_secs(bytes / BYTES_PER_SECOND);
-        if self.since.elapsed() > self.timeout + transfer_time {
-            return Err("a large message was not sent in time (frame-timeout)");
-        }
         Ok(true)
+    }
+
+    /// Fails if a large frame arrives too slowly. `received` counts the connection's bytes.
+    pub fn check_pace(&mut self, received: u64) -> Result<(), &'static str> {
+        if self.upload.as_ref().is_none_or(Upload::is_waiting) {
+            return Ok(());
+        }
+        self.check_pace_at(Instant::now(), received)
+    }
+
+    fn check_pace_at(&mut self, now: Instant, received: u64) -> Result<(), &'static str> {
+        let pace = self.pace.get_or_insert(Pace::new(self.timeout, now, received));
+        pace.record(now, received);
+        if now >= pace.deadline() {
+            return Err("a large message arrived at less than 1 kB a second (frame-timeout)");
+        }
+        Ok(())
     }
 
     /// Notes that the frame is complete.
     pub fn finish(&mut self) {
         self.upload = None;
+        self.pace = None;
     }
 
     /// Restarts the timeout, because the broker was not reading.
-    pub fn restart(&mut self, now: Instant) {
-        self.since = now;
+    pub fn restart(&mut self) {
+        self.pace = None;
         if let Some(upload) = &mut self.upload {
             upload.pause();
         }
@@ -101,25 +109,40 @@ impl PartialFrame {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_shard::telemetry::memory::PoolLimits;
+    use bellwether_shard::telemetry::memory::{Pool, PoolLimits};
 
     use super::*;
     use crate::test_config;
 
+    fn frame(metrics: &Arc<Metrics>) -> PartialFrame {
+        PartialFrame::new(metrics, Uploader::new(metrics), &test_config())
+    }
+
     #[test]
-    fn a_new_large_frame_waits_for_the_pool_and_a_stalled_one_fails() {
+    fn a_new_large_frame_waits_for_the_pool_and_one_far_beyond_it_fails() {
         let metrics = Arc::<Metrics>::default();
         metrics.memory.set_limits(PoolLimits::split(96 << 20, 1 << 20, 1 << 20));
         let pool = metrics.memory.limit_of(Pool::Frames).unwrap();
-        let [mut first, mut second] =
-            [(); 2].map(|()| PartialFrame::new(&metrics, Uploader::new(&metrics), &test_config()));
-        assert_eq!(first.update(pool), Ok(true));
+        let [mut first, mut second] = [(); 2].map(|()| frame(&metrics));
+        assert_eq!((first.update(pool), first.update(pool + 1)), (Ok(true), Ok(true)));
         assert_eq!(second.update(LARGE_BYTES), Ok(true));
         assert_eq!(second.update(LARGE_BYTES + 1), Ok(false));
         assert!(first.update(3 * pool).unwrap_err().contains("memory-limit"));
         assert_eq!(second.update(LARGE_BYTES + 1), Ok(true));
-        second.restart(Instant::now() - 2 * second.timeout);
-        assert!(second.update(LARGE_BYTES + 2).unwrap_err().contains("frame-timeout"));
         assert_eq!((second.update(0), metrics.memory.total()), (Ok(true), 0));
+    }
+
+    #[test]
+    fn a_slow_frame_goes_on_and_a_stalled_one_fails_unless_the_broker_has_paused() {
+        let mut large = frame(&Arc::default());
+        let start = Instant::now();
+        let timeout = large.timeout;
+        for window in 0..100 {
+            let received = u64::from(window) * timeout.as_millis() as u64;
+            assert_eq!(large.check_pace_at(start + window * timeout, received), Ok(()));
+        }
+        assert!(large.check_pace_at(start + 100 * timeout, 0).unwrap_err().contains("timeout"));
+        large.restart();
+        assert_eq!(large.check_pace_at(start + 100 * timeout, 0), Ok(()));
     }
 }

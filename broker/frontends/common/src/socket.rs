@@ -42,6 +42,8 @@ pub struct Socket {
     pub is_broken: bool,
     /// The bytes that the stream has accepted.
     pub written: u64,
+    /// The bytes that have arrived, as a measure of progress. A WebSocket's may count twice.
+    pub received: u64,
     pub meters: ByteMeters,
     pub read_at: Instant,
     pub wrote_at: Instant,
@@ -57,6 +59,7 @@ impl Socket {
             has_read_ahead: false,
             is_broken: false,
             written: 0,
+            received: 0,
             meters: ByteMeters::default(),
             read_at: now,
             wrote_at: now,
@@ -126,6 +129,7 @@ impl Socket {
             return Poll::Ready(Transfer::Ended);
         };
         self.read_at = Instant::now();
+        self.received += bytes as u64;
         self.meters.received.add(self.read_at, bytes as u64);
         let filled = self.input.len() == self.input.capacity();
         if filled {

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use bellwether_admission::{MessageOutline, MessagePermit};
 use bellwether_amqp::message::{self, Imported};
+use bellwether_protocol::names::RoutingKey;
+use bellwether_protocol::sent_key;
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_stomp::{Destination, Frame, QueueOptions, TEMP_QUEUE_PREFIX, properties_of};
 use bytes::{Bytes, BytesMut};
@@ -12,7 +14,7 @@ use futures::FutureExt;
 use super::declare;
 use super::session::{Session, Stop};
 use bellwether_frontends_common::errors::{
-    exception, exchange_name, queue_name, refused, routing_key,
+    exception, exchange_name, publish_key, queue_name, refused, routing_key,
 };
 use bellwether_frontends_common::outbound::{Message, Route};
 use bellwether_frontends_topics::TopicLog;
@@ -51,8 +53,13 @@ impl Session {
         }
         let mut encoded = BytesMut::new();
         properties.encode(&mut encoded);
-        let imported = message::import(&encoded.freeze(), None)?;
-        let route = self.route(&frame, &destination, imported.headers.as_ref()).await?;
+        let mut imported = message::import(&encoded.freeze(), None)?;
+        let key = match &destination {
+            Destination::Exchange { key, .. } => publish_key(key)?,
+            Destination::Queue(name) | Destination::ExistingQueue(name) => routing_key(name)?,
+        };
+        sent_key::keep(&mut imported.headers, &key);
+        let route = self.route(&frame, &destination, key, imported.headers.as_ref()).await?;
         if let Some(log) = self.lagging_log(&route) {
             self.drive(async move { log.caught_up().await }.map(Ok).boxed()).await?;
         }
@@ -88,10 +95,10 @@ impl Session {
         &mut self,
         frame: &Frame,
         destination: &Destination,
+        key: RoutingKey,
         headers: Option<&Bytes>,
     ) -> Result<Arc<Route>, Stop> {
-        let (exchange, key) = destination.address();
-        let (exchange, key) = (exchange_name(exchange)?, routing_key(key)?);
+        let exchange = exchange_name(destination.address().0)?;
         match (self.connection.route(&exchange, &key, headers)?, destination) {
             (_, Destination::Queue(name)) if self.is_session_queue(name) => {
                 let permit = self

@@ -39,9 +39,9 @@ pub struct BoundSettings {
     /// disturb existing clients.
     #[arg(long, value_name = "N", env = "BELLWETHER_ACCEPTS_PER_SECOND_MAX", default_value_t = Bounds::default().accepts_per_second_max)]
     pub accepts_per_second_max: u32,
-    /// Time allowed for receiving a frame, plus one second per 256 KiB of its size
+    /// Time over which an incomplete frame must arrive at 1 kB a second or more
     ///
-    /// Raise it for clients on very slow networks.
+    /// Raise it for clients whose networks stall for longer.
     #[arg(long, value_name = "TIME", env = "BELLWETHER_FRAME_TIMEOUT", default_value_t = DurationArg(Bounds::default().frame_timeout))]
     pub frame_timeout: DurationArg,
     /// How long a client may go without reading its pending data before it is disconnected

@@ -234,7 +234,9 @@ impl Rights {
         self.user().is_none_or(|user| user.is_member_of(&self.host))
     }
 
+    /// Judges a key by its printable form, under which the message is stored.
     pub fn may_publish(&self, exchange: &ExchangeName, key: &RoutingKey) -> Result<(), ErrorBody> {
+        let key = &key.printable();
         if exchange.is_default() {
             return self.may_publish_to_queue(Operation::Publish, key.as_str());
         }

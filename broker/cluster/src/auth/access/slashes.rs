@@ -40,6 +40,7 @@ impl Rights {
         exchange: &ExchangeName,
         key: &RoutingKey,
     ) -> Result<(), ErrorBody> {
+        let key = key.printable();
         let key = key.as_str();
         let dotted = RoutingKey::for_matching(&key.replace('/', "."))
             .map_err(|error| ErrorBody::not_done(ErrorCode::InvalidName, error.to_string()))?;

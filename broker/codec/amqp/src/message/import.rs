@@ -31,7 +31,7 @@ pub struct Imported {
     pub properties: Properties,
     /// The `user-id` property, which the caller compares with the login.
     pub user_id: Option<Bytes>,
-    /// The routing keys in the `CC` and `BCC` headers. They may repeat.
+    /// The routing keys in the `CC` and `BCC` headers, as they were sent. They may repeat.
     pub extra_keys: Vec<RoutingKey>,
     /// The `reply-to` property was [`DIRECT_REPLY_TO`].
     pub direct_reply: bool,
@@ -137,7 +137,9 @@ fn collect_keys(table: &Table, name: &str, keys: &mut Vec<RoutingKey>) -> Result
     match table.get(name) {
         None => {}
         Some(Field::Array(fields)) => {
-            keys.extend(fields.iter().filter_map(|field| RoutingKey::new(field.as_str()?).ok()));
+            keys.extend(
+                fields.iter().filter_map(|field| RoutingKey::as_sent(field.as_str()?).ok()),
+            );
         }
         Some(other) => {
             let kind = other.type_name();

@@ -6,6 +6,7 @@ use bellwether_amqp::{Exception, Method, encode_content, encode_deliver, message
 use bellwether_cluster::relay::Taken;
 use bellwether_protocol::client::{DeliveredRun, RequeueCause, Settlement};
 use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::sent_key;
 use bellwether_shard::names::QueueKind;
 use bytes::BytesMut;
 
@@ -58,14 +59,13 @@ impl Channel {
         let channel = self.id.number;
         let is_stream = QueueKind::of(consumer.queue).is_stream();
         let first_tag = self.record_delivery(slot, &taken, no_ack, cx);
-        let DeliveredRun { redelivered, exchange, routing_key, .. } = &taken.run;
+        let DeliveredRun { redelivered, exchange, .. } = &taken.run;
         let exchange = exchange.as_str();
-        let key = routing_key.as_str();
         write_run(
             (self.id, (!no_ack).then_some(first_tag)),
             (&taken.run, Additions { stream_offset: is_stream, sections: self.link.is_some() }),
             cx,
-            |out, at| {
+            |out, at, key| {
                 encode_deliver(
                     out,
                     channel,
@@ -147,11 +147,11 @@ impl Channel {
         let Some((taken, left)) = message else { return cx.send(self.id, &Method::BasicGetEmpty) };
         let no_ack = no_ack && cx.delivers;
         let delivery_tag = self.record_delivery(slot, &taken, no_ack, cx);
-        let reply = Method::BasicGetOk {
+        let reply = |key: &str| Method::BasicGetOk {
             delivery_tag,
             redelivered: taken.run.redelivered,
             exchange: taken.run.exchange.to_string(),
-            routing_key: taken.run.routing_key.to_string(),
+            routing_key: key.to_owned(),
             message_count: u32::try_from(left).unwrap_or(u32::MAX),
         };
         let channel = self.id.number;
@@ -159,7 +159,7 @@ impl Channel {
             (self.id, (!no_ack).then_some(delivery_tag)),
             (&taken.run, Additions::default()),
             cx,
-            |out, _| reply.encode(channel, out),
+            |out, _, key| reply(key).encode(channel, out),
         );
     }
 
@@ -207,16 +207,18 @@ struct Additions {
     sections: bool,
 }
 
-/// Writes each message of a run: the method frame from `method`, then its content. `first_tag`
-/// is set if the messages need an ack.
+/// Writes each message of a run: the method frame from `method`, which gets its position and its
+/// routing key, then its content. `first_tag` is set if the messages need an ack.
 fn write_run(
     (channel, first_tag): (ChannelId, Option<u64>),
     (run, additions): (&DeliveredRun, Additions),
     cx: &mut Context,
-    method: impl Fn(&mut BytesMut, u64),
+    method: impl Fn(&mut BytesMut, u64, &str),
 ) {
+    let may_differ = sent_key::may_differ(&run.routing_key);
     for (at, one) in (0..).zip(run.messages.entries()) {
-        method(&mut cx.output, at);
+        let sent = sent_key::find(&run.routing_key, one.headers.as_ref().filter(|_| may_differ));
+        method(&mut cx.output, at, sent.as_ref().unwrap_or(&run.routing_key).as_str());
         encode_content(&mut cx.output, channel.number, cx.frame_max, one.body, |out| {
             let start = out.len();
             message::export(one.headers.as_ref(), one.properties, run.returns, out);

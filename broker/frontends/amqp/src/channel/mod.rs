@@ -8,6 +8,7 @@ mod deliver;
 mod inspect;
 mod link;
 mod methods;
+mod partial_body;
 mod publish;
 mod routes;
 mod shared_prefetch;

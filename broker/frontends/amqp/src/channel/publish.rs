@@ -11,10 +11,13 @@ use bellwether_amqp::{ContentHeader, Exception, Frame, Method, ReplyCode, encode
 use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_cluster::stats::{Risk, TARGETS_MAX};
 use bellwether_protocol::ids::QueueId;
-use bellwether_shard::telemetry::memory::{Pool, SPARE_ENTRIES_MAX, Upload};
+use bellwether_protocol::names::RoutingKey;
+use bellwether_protocol::sent_key;
+use bellwether_shard::telemetry::memory::SPARE_ENTRIES_MAX;
 use bytes::Bytes;
 
 use super::Channel;
+use super::partial_body::{Added, PartialBody};
 use super::routes::{Address, Flushed, Lookup};
 use crate::connection::Context;
 use bellwether_frontends_common::errors::{exception, precondition, refused};
@@ -28,15 +31,6 @@ const PUBLISH: (u16, u16) = (60, 40);
 const PUBLISH_PREFIX: [u8; 4] = [0, 60, 0, 40];
 /// How often a channel that waits for memory checks it.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// How far the pool for large frames may be exceeded by connections that interleave bodies on
-/// several channels. They cannot wait, because the bodies that they have begun would wait too.
-const INTERLEAVE_FACTOR: u64 = 3;
-/// How often a body beyond that pool checks whether it may go on.
-const OVERDRAFT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a body waits for memory before its client gets `connection.blocked`.
-const ANNOUNCE_WAIT_AFTER: Duration = Duration::from_millis(500);
-/// Minimum transfer rate of a body, on top of the frame timeout.
-const BODY_BYTES_PER_SECOND: u64 = 256 * 1024;
 
 /// The message that a channel is receiving.
 #[derive(Default)]
@@ -44,17 +38,8 @@ pub(super) struct Incoming {
     expected: Expected,
     /// The properties of the latest message. Most producers send the same ones every time.
     properties: Option<Arc<Properties>>,
-    waiting: Option<WaitingBody>,
     /// One for each publish that has arrived and is not routed yet, oldest first.
     awaited: VecDeque<Option<AwaitedPublish>>,
-}
-
-/// A body that waits for memory.
-struct WaitingBody {
-    upload: Upload,
-    since: Instant,
-    /// Set once the client is to be told.
-    _announced: Option<Arc<()>>,
 }
 
 #[derive(Default)]
@@ -64,23 +49,21 @@ enum Expected {
     Header(Arc<Address>),
     Body(Publish, usize),
     /// The rest of a body that spans several frames.
-    More(Box<PartialBody>),
-}
-
-struct PartialBody {
-    publish: Publish,
-    size: usize,
-    received: Vec<u8>,
-    deadline: Instant,
-    /// Set if it did not fit into the pool.
-    overdraft_check_at: Option<Instant>,
-    _reserved: Upload,
-    _counted: Arc<()>,
+    More(Box<(Publish, PartialBody)>),
 }
 
 struct Properties {
     encoded: Box<[u8]>,
     imported: Imported,
+}
+
+impl Properties {
+    #[cold]
+    fn with_sent_key(&self, key: &RoutingKey) -> Properties {
+        let mut imported = self.imported.clone();
+        sent_key::keep(&mut imported.headers, key);
+        Properties { encoded: self.encoded.clone(), imported }
+    }
 }
 
 /// A routed message, without its body.
@@ -116,7 +99,7 @@ impl Incoming {
 
     pub fn deadline(&self) -> Option<Instant> {
         match &self.expected {
-            Expected::More(partial) => Some(partial.overdraft_check_at.unwrap_or(partial.deadline)),
+            Expected::More(partial) => partial.1.check_at(),
             Expected::Method | Expected::Header(_) | Expected::Body(..) => None,
         }
     }
@@ -144,10 +127,10 @@ impl Channel {
                 self.accept(publish, &payload, cx)
             }
             (Expected::Body(publish, size), Frame::Body { payload, .. }) => {
-                self.begin_partial_body(publish, size, payload, cx)
+                self.extend_body(Box::new((publish, PartialBody::new(size, cx))), payload, cx)
             }
             (Expected::More(partial), Frame::Body { payload, .. }) => {
-                self.extend_body(partial, &payload, cx)
+                self.extend_body(partial, payload, cx)
             }
             (Expected::Method, _) => {
                 unexpected("expected method frame, got non method frame instead")
@@ -256,7 +239,10 @@ impl Channel {
         cx: &mut Context,
     ) -> Result<(), Exception> {
         let ContentHeader { body_size, properties } = ContentHeader::decode(payload.clone())?;
-        let properties = self.import(&properties)?;
+        let mut properties = self.import(&properties)?;
+        if let Some(key) = &address.sent_key {
+            properties = Arc::new(properties.with_sent_key(key));
+        }
         let missing = address.missing_server_named(&properties.imported, &cx.client);
         let is_flushed = missing.is_empty() || (self.is_caught_up && self.flushed.covers(&missing));
         if !is_flushed {
@@ -336,88 +322,30 @@ impl Channel {
         Ok(Arc::clone(self.incoming.properties.insert(properties)))
     }
 
-    /// Reserves memory for the whole body, so that bodies in progress cannot block each other.
-    fn begin_partial_body(
+    fn extend_body(
         &mut self,
-        publish: Publish,
-        size: usize,
+        mut partial: Box<(Publish, PartialBody)>,
         payload: Bytes,
         cx: &mut Context,
     ) -> Result<(), Exception> {
-        let (mut upload, since) = match self.incoming.waiting.take() {
-            Some(waiting) => (waiting.upload, waiting.since),
-            None => (cx.uploader.begin(), cx.now),
-        };
-        let fits = upload.reserve(size as u64);
-        if !fits && !cx.has_partial_body() {
-            let is_long_wait = cx.now >= since + ANNOUNCE_WAIT_AFTER;
-            let _announced = is_long_wait.then(|| Arc::clone(&cx.waiting_bodies));
-            self.incoming.waiting = Some(WaitingBody { upload, since, _announced });
-            self.incoming.expected = Expected::Body(publish, size);
-            self.retry_after(Frame::Body { channel: 0, payload }, cx, check_memory_later());
-            return Ok(());
-        }
-        if !fits {
-            let memory = &cx.client.service.metrics.memory;
-            let is_far_beyond = |pool| memory.held(Pool::Frames).get() > pool * INTERLEAVE_FACTOR;
-            if memory.limit_of(Pool::Frames).is_some_and(is_far_beyond) || !may_overdraw(cx) {
-                return Err(too_many_bodies());
+        match partial.1.add(&payload, cx)? {
+            Added::Complete => {
+                let (publish, body) = *partial;
+                return self.accept(publish, body.bytes(), cx);
             }
-            upload.overdraw(size as u64);
-        }
-        let transfer = Duration::from_secs(size as u64 / BODY_BYTES_PER_SECOND);
-        let partial = PartialBody {
-            publish,
-            size,
-            received: Vec::new(),
-            deadline: cx.now + cx.limits().bounds.frame_timeout + transfer,
-            overdraft_check_at: (!fits).then_some(cx.now + OVERDRAFT_CHECK_INTERVAL),
-            _reserved: upload,
-            _counted: Arc::clone(&cx.partial_bodies),
-        };
-        self.extend_body(Box::new(partial), &payload, cx)
-    }
-
-    fn extend_body(
-        &mut self,
-        mut partial: Box<PartialBody>,
-        more: &[u8],
-        cx: &mut Context,
-    ) -> Result<(), Exception> {
-        if partial.received.len() + more.len() > partial.size {
-            let text = format!(
-                "the body is longer than the {} bytes that its header announced",
-                partial.size
-            );
-            return Err(Exception::new(ReplyCode::FrameError, text));
-        }
-        partial.received.extend_from_slice(more);
-        if partial.received.len() == partial.size {
-            return self.accept(partial.publish, &partial.received, cx);
+            Added::Incomplete => {}
+            Added::NoMemory => {
+                self.retry_after(Frame::Body { channel: 0, payload }, cx, check_memory_later());
+            }
         }
         self.incoming.expected = Expected::More(partial);
         Ok(())
     }
 
-    /// Fails if a body has been incomplete for too long. Time in which the broker did not read does
-    /// not count, unless the body blocks other publishers.
+    /// Fails if an incomplete body may not go on.
     pub(super) fn check_content_deadline(&mut self, cx: &Context) -> Result<(), Exception> {
         let Expected::More(partial) = &mut self.incoming.expected else { return Ok(()) };
-        if let Some(check_at) = &mut partial.overdraft_check_at {
-            *check_at = cx.now + OVERDRAFT_CHECK_INTERVAL;
-            if !may_overdraw(cx) {
-                self.incoming.expected = Expected::Method;
-                return Err(too_many_bodies());
-            }
-        }
-        let deadline_after_pause = cx.health.paused_at() + cx.limits().bounds.frame_timeout;
-        partial.deadline = partial.deadline.max(deadline_after_pause);
-        if cx.now < partial.deadline {
-            return Ok(());
-        }
-        let text = format!("a body of {} bytes was not sent in time (frame-timeout)", partial.size);
-        self.incoming.expected = Expected::Method;
-        Err(Exception::new(ReplyCode::FrameError, text))
+        partial.1.check(cx).inspect_err(|_| self.incoming.expected = Expected::Method)
     }
 
     fn accept(&mut self, publish: Publish, body: &[u8], cx: &mut Context) -> Result<(), Exception> {
@@ -536,7 +464,7 @@ impl Channel {
                 reply_code: ReplyCode::NoRoute.number(),
                 reply_text: ReplyCode::NoRoute.name().to_owned(),
                 exchange: publish.route.exchange.to_string(),
-                routing_key: publish.route.routing_key.to_string(),
+                routing_key: address.key().to_string(),
             };
             cx.send(self.id, &returned);
             encode_content(&mut cx.output, self.id.number, cx.frame_max, body, |out| {
@@ -555,15 +483,6 @@ impl Channel {
 #[inline]
 fn is_publish(frame: &Frame) -> bool {
     matches!(frame, Frame::Method { payload, .. } if payload.starts_with(&PUBLISH_PREFIX))
-}
-
-fn may_overdraw(cx: &Context) -> bool {
-    cx.client.service.metrics.memory.overdraft.is_within(cx.limits().bounds.frame_timeout)
-}
-
-fn too_many_bodies() -> Exception {
-    let text = "too many large messages are being sent at once (memory-limit)";
-    Exception::new(ReplyCode::ResourceError, text)
 }
 
 async fn check_memory_later() -> Result<(), Exception> {

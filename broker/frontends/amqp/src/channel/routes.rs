@@ -22,9 +22,12 @@ use bellwether_frontends_common::topology::Client;
 const ADDRESSES_MAX: usize = 4_096;
 
 /// A `basic.publish` that the user may send to an exchange that exists.
+#[derive(Clone)]
 pub(super) struct Address {
     pub mandatory: bool,
     pub route: Arc<Route>,
+    /// The key as it was sent, if it has control characters.
+    pub sent_key: Option<RoutingKey>,
     /// Each message must be routed by itself, so the queues of `route` do not count.
     by_headers: bool,
     /// The queue is not in the catalog, and the coordinator or the queue's owner cannot be asked
@@ -127,8 +130,10 @@ impl Routes {
             server_named.is_some() && flushed.is_some_and(|flushed| !flushed.is_written);
         let names_session = is_missing_queue && client.check_names_no_session(&key).is_err();
         let is_uncertain = lookup_failed || may_be_unwritten || names_session;
+        let (key, sent_key) =
+            if key.is_printable() { (key, None) } else { (key.printable(), Some(key)) };
         let route = route(client, permit, exchange, key, targets);
-        let address = Arc::new(Address { mandatory, route, by_headers, is_uncertain });
+        let address = Arc::new(Address { mandatory, route, sent_key, by_headers, is_uncertain });
         if found.is_ok() && !permit.spares_subscribers() {
             self.addresses.insert(payload[..].into(), Arc::clone(&address));
         }
@@ -139,7 +144,7 @@ impl Routes {
 fn parse(payload: &Bytes) -> Result<(ExchangeName, RoutingKey, bool), Exception> {
     match Method::decode(payload.clone())? {
         Method::BasicPublish { exchange, routing_key, mandatory, immediate: false } => {
-            Ok((errors::exchange_name(&exchange)?, errors::routing_key(&routing_key)?, mandatory))
+            Ok((errors::exchange_name(&exchange)?, errors::publish_key(&routing_key)?, mandatory))
         }
         _ => Err(Exception::new(ReplyCode::NotImplemented, "immediate=true")),
     }
@@ -165,16 +170,21 @@ fn route(
 }
 
 impl Address {
+    /// The key that routes the message.
+    pub fn key(&self) -> &RoutingKey {
+        self.sent_key.as_ref().unwrap_or(&self.route.routing_key)
+    }
+
     /// For a message with CC or BCC keys, the server-named queues that it names and the catalog
     /// lacks.
     pub fn missing_server_named(&self, message: &Imported, client: &Client) -> Vec<QueueId> {
-        let Route { exchange, routing_key, .. } = &*self.route;
+        let exchange = &self.route.exchange;
         if message.extra_keys.is_empty() || !exchange.is_default() {
             return Vec::new();
         }
         let is_missing =
             |key: &&RoutingKey| client.service.catalog.route(&client.host, exchange, key).is_err();
-        let keys = std::iter::once(routing_key).chain(&message.extra_keys);
+        let keys = std::iter::once(self.key()).chain(&message.extra_keys);
         keys.filter(is_missing).filter_map(|key| ephemeral::named(key.as_str())).collect()
     }
 
@@ -188,12 +198,12 @@ impl Address {
             routing_key.clone(),
             Targets::default(),
         );
-        Arc::new(Address { route, is_uncertain: true, ..*self })
+        Arc::new(Address { route, is_uncertain: true, ..self.clone() })
     }
 
     /// This address without its cached queues, for a message that waits for a new binding.
     pub fn routed_anew(&self) -> Arc<Address> {
-        Arc::new(Address { route: Arc::clone(&self.route), by_headers: true, ..*self })
+        Arc::new(Address { by_headers: true, ..self.clone() })
     }
 
     /// The route of one message, which may depend on its headers, on its CC and BCC keys, and on
@@ -214,7 +224,7 @@ impl Address {
         }
         let Route { exchange, routing_key, .. } = &*self.route;
         let keys: Vec<_> =
-            std::iter::once(routing_key).chain(&message.extra_keys).cloned().collect();
+            std::iter::once(self.key()).chain(&message.extra_keys).cloned().collect();
         for key in &keys {
             client.admission.cached_address(exchange, key).map_err(refused)?;
         }

@@ -67,7 +67,9 @@ pub(crate) struct Context {
     pub holder: Arc<Holder>,
     /// Set for the target of a shovel within the virtual host.
     pub link_overshoot: Option<Arc<Overshoot>>,
-    /// Each body that is partly received holds a reference.
+    /// What the socket had received when the connection last advanced.
+    pub received_bytes: u64,
+    /// Each body that is partly received, and does not wait for memory, holds a reference.
     pub partial_bodies: Arc<()>,
     /// So does each body that has waited long for memory.
     pub waiting_bodies: Arc<()>,
@@ -91,6 +93,10 @@ impl Context {
 
     pub fn has_waiting_body(&self) -> bool {
         Arc::strong_count(&self.waiting_bodies) > 1
+    }
+
+    pub fn interleaves_bodies(&self) -> bool {
+        Arc::strong_count(&self.partial_bodies) > 2
     }
 
     pub fn has_partial_body(&self) -> bool {

@@ -166,6 +166,7 @@ impl Connection {
             blocked_by_memory: false,
             holder,
             link_overshoot: None,
+            received_bytes: 0,
             partial_bodies: Arc::default(),
             waiting_bodies: Arc::default(),
             uploader,
@@ -466,6 +467,7 @@ impl Connection {
     }
 
     fn advance(&mut self) -> Result<(), Failure> {
+        self.cx.received_bytes = self.socket.received;
         self.advance_work()?;
         self.notify_blocked();
         self.check_blocked_link()?;

@@ -14,6 +14,7 @@ use bellwether_cluster::stats::{ConsumerOutline, IndexedConsumer};
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::message::Entry;
+use bellwether_protocol::sent_key;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::telemetry::memory::Pool;
 use bytes::BytesMut;
@@ -281,9 +282,10 @@ impl Consumer {
         let mut payload = BytesMut::new();
         for (at, Entry { headers, body, properties, .. }) in (0..).zip(run.messages.entries()) {
             let stored = Stored { headers: headers.as_ref(), properties, body };
+            let sent = sent_key::find(&run.routing_key, headers.as_ref());
             let delivery = Delivery {
                 exchange: run.exchange.as_str(),
-                routing_key: run.routing_key.as_str(),
+                routing_key: sent.as_ref().unwrap_or(&run.routing_key).as_str(),
                 redelivered: run.redelivered,
                 delivery_count: run.returns,
                 stream_offset: is_stream.then_some(run.first.0 + at),

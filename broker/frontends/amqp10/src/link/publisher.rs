@@ -18,6 +18,7 @@ use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_cluster::stats::Risk;
 use bellwether_protocol::client::Overflow;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::sent_key;
 use bytes::Bytes;
 
 use super::inflow::{Arrived, Inflow, Waiting};
@@ -206,7 +207,7 @@ impl Publisher {
         found: Option<Found>,
         cx: &mut Context,
     ) -> Result<(), Error> {
-        let imported = cx.importer.import(&arrived.payload)?;
+        let mut imported = cx.importer.import(&arrived.payload)?;
         let routed = match found {
             Some(found) => Routed::Now(found?),
             None => routing::route(self.target.as_ref(), &imported, &mut cx.connection)?,
@@ -224,6 +225,11 @@ impl Publisher {
                 return Ok(());
             }
         };
+        if sent_key::may_differ(&route.routing_key)
+            && let Some(key) = routing::sent_key(self.target.as_ref(), &imported)
+        {
+            sent_key::keep(&mut imported.headers, &key);
+        }
         let Imported { headers, properties, body, extra_keys, user_id, .. } = &imported;
         let service = &cx.connection.client.service;
         let keys = std::iter::once(&route.routing_key).chain(extra_keys);

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use super::declare::declare_if_missing;
 use bellwether_frontends_common::Connection;
 use bellwether_frontends_common::errors::{
-    exception, exchange_name, queue_name, refused, routing_key,
+    exception, exchange_name, publish_key, queue_name, refused, routing_key,
 };
 use bellwether_frontends_common::outbound::Route;
 use bellwether_frontends_common::topology::Client;
@@ -56,7 +56,7 @@ impl Destination {
         match address {
             Address::Queue { name, .. } => Destination::queue(name),
             Address::Exchange { name, key, .. } => {
-                let key = key.as_deref().map(routing_key).transpose()?;
+                let key = key.as_deref().map(publish_key).transpose()?;
                 Ok(Destination { exchange: exchange_name(name)?, key })
             }
             Address::Management => Err(Error::new(INVALID_FIELD, "/management needs a link pair")),
@@ -103,6 +103,18 @@ pub(super) fn route(
     }
 }
 
+/// The key by which [`route`] has routed a message, as it was sent.
+pub(super) fn sent_key(target: Option<&Destination>, message: &Imported) -> Option<RoutingKey> {
+    let key = match target {
+        Some(target) => target.key.clone(),
+        None => {
+            let address = Address::parse_as(message.to.as_ref()?, message.is_to_topic).ok()?;
+            Destination::of(&address).ok()?.key
+        }
+    };
+    key.or_else(|| publish_key(message.subject.as_deref()?).ok())
+}
+
 /// Declares a missing queue, unless a broker has named it: a late reply must not bring it back.
 async fn declare_first(
     client: Client,
@@ -130,7 +142,7 @@ fn route_to(
 ) -> Result<Routed, Error> {
     let key = match key {
         Some(key) => key,
-        None => &routing_key(message.subject.as_deref().unwrap_or_default())?,
+        None => &publish_key(message.subject.as_deref().unwrap_or_default())?,
     };
     let headers = &message.headers;
     if !message.extra_keys.is_empty() {
@@ -177,7 +189,7 @@ async fn route_keys(
     let run_limit = catalog.run_limit(&targets);
     Ok(Arc::new(Route {
         exchange,
-        routing_key: keys[0].clone(),
+        routing_key: keys[0].printable(),
         deduplicating: client.deduplicating(&targets.queues),
         queues: targets.queues,
         run_limit,

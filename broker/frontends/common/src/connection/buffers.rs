@@ -64,9 +64,15 @@ impl Connection {
             socket.input = BytesMut::from(&socket.input[..]);
         }
         if !self.is_reading {
-            large.restart(Instant::now());
+            large.restart();
+        }
+        // A WebSocket message on a slow link can take longer than the client may be silent.
+        if let tunneled @ 1.. = large.uploader().take_tunneled() {
+            socket.received += tunneled;
+            socket.read_at = Instant::now();
         }
         let has_memory = large.update(bytes).map_err(|text| Ending::Limit(text.to_owned()))?;
+        large.check_pace(socket.received).map_err(|text| Ending::Limit(text.to_owned()))?;
         let is_charged_as_large_frame = large.bytes() > 0;
         input.set(if is_charged_as_large_frame { 0 } else { socket.input.capacity() as u64 });
         Ok(has_memory && bytes < 2 * self.config.limits.frame_bytes_max)

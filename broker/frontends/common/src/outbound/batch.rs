@@ -39,6 +39,7 @@ pub struct ChannelId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     pub exchange: ExchangeName,
+    /// The key as it is stored: of at most 255 bytes, and printable.
     pub routing_key: RoutingKey,
     pub queues: Vec<QueueId>,
     pub run_limit: Option<RunLimit>,

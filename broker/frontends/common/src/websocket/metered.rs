@@ -16,6 +16,9 @@ use tokio::time::Sleep;
 use crate::MEMORY_CHECK_INTERVAL;
 use crate::partial_frame::PartialFrame;
 
+/// Input up to this size may be control messages, which do not show that a client is alive.
+const CONTROL_BYTES_MAX: u64 = 1024;
+
 pub(super) struct Metered {
     socket: Box<dyn Duplex>,
     /// At least the bytes that the codec holds. The headers of continuation frames stay counted.
@@ -89,10 +92,17 @@ impl AsyncRead for Metered {
         }
         this.pause = None;
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut this.socket).poll_read(task, buffer))?;
+        if Pin::new(&mut this.socket).poll_read(task, buffer)?.is_pending() {
+            // Only an empty socket shows that the delay is the client's.
+            this.large.check_pace(this.partial).map_err(io::Error::other)?;
+            return Poll::Pending;
+        }
         let bytes = (buffer.filled().len() - before) as u64;
         this.undecoded += bytes;
         this.partial += bytes;
+        if this.partial > CONTROL_BYTES_MAX {
+            this.large.uploader().count_tunneled(bytes);
+        }
         Poll::Ready(Ok(()))
     }
 }

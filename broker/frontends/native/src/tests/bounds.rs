@@ -3,7 +3,7 @@
 
 use bellwether_cluster::config::Bounds;
 use bellwether_protocol::client::Withheld;
-use bellwether_shard::telemetry::memory::{Pool, PoolLimits};
+use bellwether_shard::telemetry::memory::{Pool, PoolLimits, Upload, Uploader};
 
 use super::*;
 
@@ -32,17 +32,20 @@ async fn trickled_frame_times_out_although_bytes_keep_arriving() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_frame_gets_a_longer_timeout() {
+async fn slow_frame_holds_what_has_arrived_and_times_out_only_when_it_stalls() {
     let frame_timeout = Duration::from_secs(5);
     let mut world =
         World::with(timing(), limits(Bounds { frame_timeout, ..Bounds::default() })).await;
-    // A frame of 8 MiB gets 32 s on top of the frame timeout.
-    world.client.get_mut().write_all(&[0, 0x80, 0, 0, 3]).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(20)).await;
-    world.client.get_mut().write_all(&[0; 100]).await.unwrap();
-    let began = tokio::time::Instant::now();
+    world.client.get_mut().write_all(&head(8 * MIB as u32)).await.unwrap();
+    for _ in 0..60 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        world.client.get_mut().write_all(&[0; 1_250]).await.unwrap();
+    }
+    let held = world.metrics.memory.held(Pool::Frames).get();
+    assert!((70_000..200_000).contains(&held), "{held}");
+    let stalled_at = tokio::time::Instant::now();
     assert_eq!(world.goodbye().await.code, ErrorCode::FrameTimeout);
-    assert!(began.elapsed() > Duration::from_secs(10));
+    assert!(stalled_at.elapsed() <= frame_timeout + Duration::from_secs(1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,7 +104,7 @@ async fn large_frame_stays_in_the_socket_until_the_frame_budget_has_capacity() {
     let mut world = World::with(timing(), limits).await;
     world.attach_producer().await;
     assert!(matches!(world.next().await, BrokerFrame::PublishCredit { .. }));
-    let all = reserve_all_but(&world, 0);
+    let all = exhaust_frame_budget(&world);
     let publish = Publish {
         producer: PRODUCER,
         first: Seq(1),
@@ -270,44 +273,38 @@ fn head(length: u32) -> BytesMut {
     BytesMut::from(&[&length.to_be_bytes()[..], &[3]].concat()[..])
 }
 
-/// 100 connections each send part of a 900 kB frame, and the frame budget fits three such frames. A
-/// connection that holds budget must make progress or be closed.
+/// 100 connections each send part of a 900 kB frame and stall. The budget fits only some parts.
 #[tokio::test(start_paused = true)]
-async fn partial_frames_stay_within_the_frame_budget_and_the_oldest_holder_is_closed_first() {
-    let mut world = World::new().await;
+async fn partial_frames_stay_within_the_frame_budget_and_time_out() {
+    let frame_timeout = Duration::from_secs(5);
+    let mut world =
+        World::with(timing(), limits(Bounds { frame_timeout, ..Bounds::default() })).await;
     let mut stalled_clients = Vec::new();
     for _ in 0..100 {
         stalled_clients.push(world.another().await);
     }
-    // Three frames fit, and what they must leave for others.
     let room = 4_300_000;
     let others = reserve_all_but(&world, room);
-    for attacker in &mut stalled_clients {
-        attacker.get_mut().write_all(&head(900_000)).await.unwrap();
-        attacker.get_mut().write_all(&[0; 100_000]).await.unwrap();
+    for client in &mut stalled_clients {
+        client.get_mut().write_all(&head(900_000)).await.unwrap();
+        client.get_mut().write_all(&[0; 100_000]).await.unwrap();
     }
     let metrics = Arc::clone(&world.metrics);
     let held = |pool| metrics.memory.held(pool).get();
     let own = || held(Pool::Frames) - others.bytes();
     wait_until("the frame budget is in use", || own() > 2_500_000).await;
     assert!(own() <= room);
-    // This pool holds the read buffers of all connections, with or without a reservation.
-    assert!(held(Pool::Connections) < 100 * 16 * 1024, "{}", held(Pool::Connections));
-    let began = tokio::time::Instant::now();
-    match stalled_clients[0].next().await.unwrap().unwrap() {
-        BrokerFrame::Goodbye(error) => {
-            assert_eq!(error.code, ErrorCode::FrameTimeout);
-            assert!(error.message.contains("other clients wait"), "{}", error.message);
-        }
-        other => panic!("expected Goodbye, got {other:?}"),
-    }
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
-    // A connection that never gets a reservation times out too.
-    match stalled_clients[99].next().await.unwrap().unwrap() {
-        BrokerFrame::Goodbye(error) => {
-            assert!(error.message.contains("there was no memory"), "{}", error.message);
-        }
-        other => panic!("expected Goodbye, got {other:?}"),
+    // A buffer doubles once before its connection waits.
+    assert!(held(Pool::Connections) < room + 100 * 16 * 1024, "{}", held(Pool::Connections));
+    for client in &mut stalled_clients {
+        let error = loop {
+            match client.next().await.unwrap().unwrap() {
+                BrokerFrame::Goodbye(error) => break error,
+                BrokerFrame::Heartbeat => {}
+                other => panic!("expected Goodbye, got {other:?}"),
+            }
+        };
+        assert_eq!(error.code, ErrorCode::FrameTimeout, "{}", error.message);
     }
     drop(others);
     stalled_clients.clear();
@@ -318,7 +315,7 @@ async fn partial_frames_stay_within_the_frame_budget_and_the_oldest_holder_is_cl
 #[tokio::test(start_paused = true)]
 async fn small_frame_needs_no_budget_and_a_partial_frame_does_not_grow_the_read_buffer() {
     let mut world = World::new().await;
-    let all = reserve_all_but(&world, 0);
+    let all = exhaust_frame_budget(&world);
     let metrics = Arc::clone(&world.metrics);
     // A small frame that arrives in two parts needs no reservation.
     let mut request = BytesMut::new();
@@ -408,11 +405,22 @@ async fn full_response_pool_delays_large_responses_but_not_small_ones() {
 }
 
 /// An upload of another virtual host that leaves `bytes` of the pool.
-fn reserve_all_but(world: &World, bytes: u64) -> bellwether_shard::telemetry::memory::Upload {
-    use bellwether_shard::telemetry::memory::{PoolLimits, Uploader};
+fn reserve_all_but(world: &World, bytes: u64) -> Upload {
     let memory = &world.metrics.memory;
     memory.set_limits(PoolLimits::split(1024 * MIB, 64 * MIB, 64 * MIB));
     let mut upload = Uploader::new(&world.metrics).begin();
-    assert!(upload.reserve(memory.limit_of(Pool::Frames).unwrap() - bytes));
+    let taken = memory.limit_of(Pool::Frames).unwrap() - bytes;
+    assert!(upload.grow(taken, taken));
     upload
+}
+
+/// Uploads of other virtual hosts that fill the pool, and have every turn to overdraw it.
+fn exhaust_frame_budget(world: &World) -> Vec<Upload> {
+    let mut uploads = vec![reserve_all_but(world, 0)];
+    for host in ["a", "b"] {
+        let mut upload = Uploader::in_host(&world.metrics, &host.parse().unwrap()).begin();
+        assert!(upload.grow(MIB, MIB));
+        uploads.push(upload);
+    }
+    uploads
 }

@@ -1,0 +1,158 @@
+//! A body that spans several frames, while it arrives: its memory and its timeout.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bellwether_amqp::{Exception, ReplyCode};
+use bellwether_protocol::pace::Pace;
+use bellwether_shard::telemetry::memory::Upload;
+
+use crate::connection::Context;
+
+/// How far the pool for large frames may be exceeded by connections that interleave bodies on
+/// several channels. Their bodies cannot wait for each other.
+const INTERLEAVE_FACTOR: u64 = 3;
+/// How often a body beyond that pool checks whether it may go on.
+const OVERDRAFT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a body waits for memory before its client gets `connection.blocked`.
+const ANNOUNCE_WAIT_AFTER: Duration = Duration::from_millis(500);
+
+pub(super) struct PartialBody {
+    size: usize,
+    received: Vec<u8>,
+    upload: Upload,
+    state: State,
+}
+
+enum State {
+    Reading {
+        /// Measures the whole connection, because another channel's body may be ahead of this one.
+        pace: Pace,
+        checked_at: Instant,
+        _counted: Arc<()>,
+    },
+    WaitingForMemory {
+        since: Instant,
+        /// Set once the client is to be told.
+        _announced: Option<Arc<()>>,
+    },
+}
+
+/// What became of a body frame.
+pub(super) enum Added {
+    Incomplete,
+    Complete,
+    /// There is no memory for it. The caller offers it again.
+    NoMemory,
+}
+
+impl PartialBody {
+    pub fn new(size: usize, cx: &Context) -> PartialBody {
+        PartialBody {
+            size,
+            received: Vec::new(),
+            upload: cx.uploader.begin(),
+            state: State::reading(cx),
+        }
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.received
+    }
+
+    pub fn add(&mut self, frame: &[u8], cx: &Context) -> Result<Added, Exception> {
+        let total = self.received.len() + frame.len();
+        if total > self.size {
+            let text = format!(
+                "the body is longer than the {} bytes that its header announced",
+                self.size
+            );
+            return Err(Exception::new(ReplyCode::FrameError, text));
+        }
+        // The last frame releases the memory, so it never waits.
+        if total == self.size {
+            self.received.extend_from_slice(frame);
+            return Ok(Added::Complete);
+        }
+        if !self.upload.grow(total as u64, self.size as u64) {
+            self.wait_for_memory(cx);
+            return Ok(Added::NoMemory);
+        }
+        if matches!(self.state, State::WaitingForMemory { .. }) {
+            self.state = State::reading(cx);
+        }
+        if self.upload.is_far_beyond_pool(INTERLEAVE_FACTOR) || self.has_overdrawn_too_long(cx) {
+            return Err(too_many_bodies());
+        }
+        self.received.extend_from_slice(frame);
+        Ok(Added::Incomplete)
+    }
+
+    /// When [`PartialBody::check`] is next due.
+    pub fn check_at(&self) -> Option<Instant> {
+        match &self.state {
+            State::Reading { checked_at, .. } if self.upload.is_overdrawn() => {
+                Some(*checked_at + OVERDRAFT_CHECK_INTERVAL)
+            }
+            State::Reading { pace, .. } => Some(pace.deadline()),
+            State::WaitingForMemory { .. } => None,
+        }
+    }
+
+    /// Fails if the body arrives too slowly, or has blocked other publishers for too long. Time in
+    /// which the broker did not read is not the client's delay.
+    pub fn check(&mut self, cx: &Context) -> Result<(), Exception> {
+        let has_overdrawn_too_long = self.has_overdrawn_too_long(cx);
+        let State::Reading { pace, checked_at, .. } = &mut self.state else { return Ok(()) };
+        if has_overdrawn_too_long {
+            return Err(too_many_bodies());
+        }
+        *checked_at = cx.now;
+        if cx.health.paused_at() == cx.now {
+            self.upload.pause();
+        }
+        pace.excuse_until(cx.health.paused_at());
+        pace.record(cx.now, cx.received_bytes);
+        if cx.now < pace.deadline() {
+            return Ok(());
+        }
+        let text = format!(
+            "a body of {} bytes arrived at less than 1 kB a second (frame-timeout)",
+            self.size
+        );
+        Err(Exception::new(ReplyCode::FrameError, text))
+    }
+
+    fn wait_for_memory(&mut self, cx: &Context) {
+        let since = match self.state {
+            State::WaitingForMemory { since, .. } => since,
+            State::Reading { .. } => cx.now,
+        };
+        let is_long_wait = cx.now >= since + ANNOUNCE_WAIT_AFTER;
+        let _announced = is_long_wait.then(|| Arc::clone(&cx.waiting_bodies));
+        self.state = State::WaitingForMemory { since, _announced };
+    }
+
+    /// Only interleaved bodies can overdraw the pool by more than one message.
+    fn has_overdrawn_too_long(&self, cx: &Context) -> bool {
+        let overdraft = &cx.client.service.metrics.memory.overdraft;
+        self.upload.is_overdrawn()
+            && cx.interleaves_bodies()
+            && !overdraft.is_within(cx.limits().bounds.frame_timeout)
+    }
+}
+
+impl State {
+    fn reading(cx: &Context) -> State {
+        State::Reading {
+            pace: Pace::new(cx.limits().bounds.frame_timeout, cx.now, cx.received_bytes),
+            checked_at: cx.now,
+            _counted: Arc::clone(&cx.partial_bodies),
+        }
+    }
+}
+
+fn too_many_bodies() -> Exception {
+    let text = "too many large messages are being sent at once (memory-limit)";
+    Exception::new(ReplyCode::ResourceError, text)
+}
