@@ -19,6 +19,10 @@ use super::process::{Process, pool_limits};
 use super::standalone::{self, Coordination, StandaloneError, StoreFailure};
 use super::{BrokerError, joining, recovery};
 
+/// From this write rate on, the journal reuses dead segments early. Below it, new files cost little,
+/// and dead data is of more use to a follower that returns.
+const EARLY_REUSE_BYTES_PER_SECOND: u64 = 16 * 1024 * 1024;
+
 pub(super) struct Storage {
     pub journal: Journal,
     pub recovered: Vec<RecoveredLog>,
@@ -82,6 +86,7 @@ async fn open_journal(config: &BrokerConfig) -> Result<(Journal, Vec<RecoveredLo
     let mut journal = JournalConfig::new(&config.data);
     journal.segment_bytes = config.storage.segment_bytes;
     journal.dead_bytes_max = config.storage.dead_bytes_max;
+    journal.early_reuse_bytes_per_second = EARLY_REUSE_BYTES_PER_SECOND;
     journal.prepare_bytes = config.storage.prepare_bytes;
     journal.cache_bytes = pool_limits(config).of(memory::Pool::Cache);
     journal.entry_list_bytes_max = pool_limits(config).total / 32;

@@ -18,6 +18,9 @@ pub struct JournalConfig {
     /// A higher value lets followers catch up from the log, without a snapshot, after a longer
     /// absence.
     pub dead_bytes_max: u64,
+    /// From this write rate on, a dead segment is freed before `dead_bytes_max` is reached, to
+    /// become the next segment. 0, the default here, disables that.
+    pub early_reuse_bytes_per_second: u64,
     /// While idle, the journal fills its future files with zeros until it has this size in bytes,
     /// once per start. 0, the default here, disables that.
     pub prepare_bytes: u64,
@@ -57,6 +60,7 @@ impl JournalConfig {
             dir: dir.into(),
             segment_bytes: 64 * MIB,
             dead_bytes_max: 384 * MIB,
+            early_reuse_bytes_per_second: 0,
             prepare_bytes: 0,
             cache_bytes: 64 * MIB,
             cached_batch_overhead: 160,

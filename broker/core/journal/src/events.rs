@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::read::ReadRequest;
 use crate::segment::Segment;
+use crate::shared::CompactionCause;
 
 /// The latest checkpoint of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +96,7 @@ pub struct CompactionRequest {
     /// The queues with batches in the segment.
     pub queues: Vec<QueueExtent>,
     pub(crate) segment: Arc<Segment>,
+    pub(crate) cause: CompactionCause,
 }
 
 /// Corrupt byte ranges of a segment, and this shard's queues that may be affected.

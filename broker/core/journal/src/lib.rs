@@ -112,6 +112,9 @@
 //! 3. Once the copies are durable, each shard points its indexes at them and releases the segment.
 //! 4. After the manifest has dropped the segment, its file is reused.
 //!
+//! Under heavy load, a dead segment is freed early if the next segment would otherwise be a new
+//! file (`writer::early_reuse`).
+//!
 //! Freeing space takes writes, so the journal keeps a *reserve* of preallocated blocks for a full
 //! disk (`writer::segments::reserve`).
 //!

@@ -67,6 +67,16 @@ impl Work {
     }
 }
 
+/// Why a segment is compacted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CompactionCause {
+    /// Its disk space or its index memory is needed, or it is corrupt.
+    Reclaim,
+    /// Its file would be faster to write than a new one. That is no reason to drop a record that a
+    /// replica lacks.
+    EarlyReuse,
+}
+
 /// A batch or a span for compaction to copy.
 #[derive(Clone, Debug)]
 pub struct CopyItem {
@@ -111,6 +121,7 @@ pub enum Completion {
     /// Asks the shard which of its data in this segment is still needed.
     Compact {
         segment: Arc<Segment>,
+        cause: CompactionCause,
     },
     /// The needed data has been copied durably.
     Moved {

@@ -5,6 +5,7 @@ mod cold;
 mod compaction;
 mod corruption;
 mod crashes;
+mod early_reuse;
 mod entry_lists;
 mod failed_sync;
 mod fixture;

@@ -18,6 +18,7 @@
 
 mod compactor;
 mod corruption;
+mod early_reuse;
 mod group_commit;
 mod linger;
 mod maintenance;
@@ -45,6 +46,7 @@ use crate::metadata_index::{MetadataIndex, MetadataRef};
 use crate::segment::Segment;
 use crate::shared::{Completion, Copied, CopyItem, Entry, Shared, Work};
 use compactor::Compactor;
+use early_reuse::FillRate;
 use group_commit::{Group, Origin};
 use linger::SettleLinger;
 use segments::Preparer;
@@ -78,6 +80,7 @@ pub struct Writer {
     metadata: MetadataIndex,
     compactor: Compactor,
     preparer: Preparer,
+    fill_rate: FillRate,
     /// Submitted but not yet written. Bounded by `waiting_bytes_max`, through `has_capacity`.
     queue: VecDeque<Queued>,
     /// The part of `waiting_bytes` that the writer has taken from the shards.
@@ -115,6 +118,7 @@ impl Writer {
             metadata,
             compactor,
             preparer,
+            fill_rate: FillRate::new(config.early_reuse_bytes_per_second),
             queue,
             taken_bytes: 0,
             now,
@@ -267,6 +271,7 @@ impl Writer {
         self.segments.write_sync_marker()?;
         self.complete_group(&self.segments.active(), group, &positions);
         self.advance_compaction()?;
+        self.reuse_early();
         if cfg!(debug_assertions) {
             self.segments.assert_invariants();
         }

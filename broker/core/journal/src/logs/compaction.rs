@@ -10,7 +10,7 @@ use crate::format::{SegmentSeq, Stamp};
 use crate::index::IndexEntry;
 use crate::log::{Log, overlap, parts};
 use crate::segment::Segment;
-use crate::shared::{Copied, CopyItem, Keep, Work};
+use crate::shared::{CompactionCause, Copied, CopyItem, Keep, Work};
 use crate::span::has_sparse_index;
 use crate::{CompactionRequest, DiskLevel, JournalEvent, LiveMessages, LogCondition, QueueExtent};
 
@@ -40,9 +40,13 @@ impl Logs {
 
     /// Builds the compaction request for the shard. If the shard has nothing in the segment,
     /// answers the compactor at once and returns `None`.
-    pub(super) fn compaction_request(&mut self, segment: Arc<Segment>) -> Option<JournalEvent> {
+    pub(super) fn compaction_request(
+        &mut self,
+        segment: Arc<Segment>,
+        cause: CompactionCause,
+    ) -> Option<JournalEvent> {
         let needs = self.logs.iter().filter_map(|(queue, log)| extent_in(*queue, log, segment.seq));
-        let request = CompactionRequest { queues: needs.collect(), segment };
+        let request = CompactionRequest { queues: needs.collect(), segment, cause };
         if request.queues.is_empty() {
             self.compact(request, &[]);
             return None;
@@ -61,6 +65,10 @@ impl Logs {
             let live = live.iter().find(|live| live.queue == *queue);
             let unsettled = live.map(|live| live.unsettled.as_slice());
             let from = match unsettled {
+                // The compactor gives up an early reuse rather than copy much.
+                Some(_) if request.cause == CompactionCause::EarlyReuse => {
+                    log.retain_from.filter(|from| *from >= log.start)
+                }
                 Some(unsettled) if has_space => retain(log, segment, unsettled),
                 Some(_) | None => None,
             };

@@ -24,8 +24,8 @@ impl Logs {
                         self.complete_entry(&segment, position, &mut advanced, &mut progress);
                     }
                 }
-                Completion::Compact { segment } => {
-                    progress.extend(self.compaction_request(segment))
+                Completion::Compact { segment, cause } => {
+                    progress.extend(self.compaction_request(segment, cause))
                 }
                 Completion::Moved { segment, targets, copies } => {
                     self.finish_compaction(segment, &targets, &copies);

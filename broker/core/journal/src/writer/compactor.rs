@@ -29,7 +29,9 @@ use crate::metadata_index::{MetadataIndex, MetadataRef};
 use crate::read::{ReadError, holds_messages_in, read, read_batch, read_batches};
 use crate::recovery::SealedSegment;
 use crate::segment::Segment;
-use crate::shared::{Completion, Copied, CopyItem, ENTRY_COST, Entry, Keep, Shared};
+use crate::shared::{
+    CompactionCause, Completion, Copied, CopyItem, ENTRY_COST, Entry, Keep, Shared,
+};
 use crate::span::{FRAMING_BYTES, Span};
 
 /// Bytes copied per group, about one millisecond of work.
@@ -45,6 +47,8 @@ const SMALL_SEGMENTS_MAX: usize = 16;
 pub struct Compactor {
     pub state: CompactionState,
     pub dead_bytes_max: u64,
+    /// Of the running compaction.
+    cause: CompactionCause,
     declined: HashMap<SegmentSeq, Instant>,
     /// The segments of the logs that recovery has found corrupt. A salvage reads them, so they stay
     /// while any log is corrupt. On a full disk, compaction moves those logs' batches instead.
@@ -89,7 +93,13 @@ pub type CompactedSegment = (SegmentSeq, Vec<Vec<Copied>>, Vec<Arc<Segment>>);
 
 impl Compactor {
     pub fn new(dead_bytes_max: u64, held: BTreeSet<SegmentSeq>) -> Compactor {
-        Compactor { state: CompactionState::Idle, dead_bytes_max, declined: HashMap::new(), held }
+        Compactor {
+            state: CompactionState::Idle,
+            dead_bytes_max,
+            cause: CompactionCause::Reclaim,
+            declined: HashMap::new(),
+            held,
+        }
     }
 
     /// Chooses the next segment to compact, if any. While any log is corrupt, corrupt segments are
@@ -160,7 +170,22 @@ impl Compactor {
         Some(Arc::clone(&chosen.segment))
     }
 
-    pub fn start_planning(&mut self, segment: SegmentSeq, shards: usize) {
+    /// The oldest segment that is dead enough for early reuse, unless a compaction is running.
+    pub fn choose_dead(&self, segments: &Segments) -> Option<Arc<Segment>> {
+        if !matches!(self.state, CompactionState::Idle) {
+            return None;
+        }
+        let chosen = segments.sealed.values().find(|one| {
+            one.segment.live_bytes() <= early_copied_max(one.length)
+                && one.length >= segments.segment_bytes() / 2
+                && !one.corrupt
+                && !self.declined.contains_key(&one.segment.seq)
+        })?;
+        Some(Arc::clone(&chosen.segment))
+    }
+
+    pub fn start_planning(&mut self, segment: SegmentSeq, shards: usize, cause: CompactionCause) {
+        self.cause = cause;
         self.state = CompactionState::Planning { segment, missing: shards, items: VecDeque::new() };
     }
 
@@ -223,9 +248,13 @@ impl Compactor {
             !is_low || copying.items.is_empty() || segments.can_copy(copying.bytes_to_copy());
         let Some(sealed) = segments.sealed.get_mut(&copying.segment) else { return };
         copying.shards = shared.shards();
+        let bytes_max = match self.cause {
+            CompactionCause::Reclaim => copied_max(sealed.length, is_low),
+            CompactionCause::EarlyReuse => early_copied_max(sealed.length),
+        };
         let is_worthwhile = sealed.length < small
             || sealed.corrupt
-            || copying.is_worthwhile(sealed.length, is_low, metadata);
+            || copying.is_worthwhile(bytes_max, is_low, metadata);
         let segment = copying.segment;
         if fits && is_worthwhile {
             let Err(CopyError { source, error }) = copying.read_some(&sealed.segment, metadata)
@@ -237,6 +266,10 @@ impl Compactor {
                 sealed.corrupt = true;
                 source.report_corruption(shared, &sealed.segment, error.to_string());
             }
+        } else if self.cause == CompactionCause::EarlyReuse {
+            // No backoff, which would delay reclaiming the segment.
+            self.state = CompactionState::Idle;
+            return;
         } else {
             debug!(
                 segment = segment.0,
@@ -341,6 +374,11 @@ fn copied_max(length: u64, is_thorough: bool) -> u64 {
     if is_thorough { length / 16 * 15 } else { length / 4 * 3 }
 }
 
+/// The most that is worth copying only to reuse the file of a segment of `length` bytes.
+fn early_copied_max(length: u64) -> u64 {
+    length / 64
+}
+
 fn fill(group: &mut Group, ready: &mut VecDeque<(Origin, Entry)>) {
     while let Some((_, entry)) = ready.front()
         && group.fits(entry.payload.len() as u64)
@@ -397,8 +435,8 @@ impl Copying {
         unread.chain(self.unwritten().map(Entry::cost)).sum()
     }
 
-    /// Whether to go on: copying has begun, or it frees enough of the segment's `length` bytes.
-    fn is_worthwhile(&self, length: u64, is_low: bool, metadata: &MetadataIndex) -> bool {
+    /// Whether to go on: copying has begun, or there are at most `bytes_max` bytes to copy.
+    fn is_worthwhile(&self, bytes_max: u64, is_low: bool, metadata: &MetadataIndex) -> bool {
         if !self.copied.is_empty() || self.unwritten().count() > 0 {
             return true;
         }
@@ -409,7 +447,7 @@ impl Copying {
             true => self.bytes_to_copy(),
             false => self.items.iter().map(|(_, item)| item.occupied_bytes()).sum(),
         };
-        batches + records <= copied_max(length, is_low)
+        batches + records <= bytes_max
     }
 
     fn read_some(&mut self, segment: &Segment, metadata: &MetadataIndex) -> Result<(), CopyError> {

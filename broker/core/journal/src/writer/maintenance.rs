@@ -14,7 +14,8 @@ use super::compactor::CompactionState;
 use super::segments::release_surplus;
 use super::{TICK, Writer};
 use crate::DiskLevel;
-use crate::shared::Completion;
+use crate::segment::Segment;
+use crate::shared::{CompactionCause, Completion};
 
 impl Writer {
     pub(super) fn maintenance_due(&self) -> bool {
@@ -74,14 +75,19 @@ impl Writer {
                 .choose_segment(self.now, &self.segments, level, has_corrupt_logs)
                 .or_else(|| self.compactor.choose_short_lived(&self.segments, &self.metadata))
         {
-            self.compactor.start_planning(segment.seq, self.shared.shards());
-            let shards = 0..self.shared.shards();
-            let outcome = |shard| (shard, Completion::Compact { segment: Arc::clone(&segment) });
-            self.shared.notify_shards(shards.map(outcome));
+            self.request_plans(&segment, CompactionCause::Reclaim);
         }
         if matches!(self.compactor.state, CompactionState::Idle) {
             self.shared.is_space_wanted.store(false, Relaxed);
         }
+    }
+
+    /// Asks every shard what it still needs in `segment`.
+    pub(super) fn request_plans(&mut self, segment: &Arc<Segment>, cause: CompactionCause) {
+        self.compactor.start_planning(segment.seq, self.shared.shards(), cause);
+        let shards = 0..self.shared.shards();
+        let outcome = |shard| (shard, Completion::Compact { segment: Arc::clone(segment), cause });
+        self.shared.notify_shards(shards.map(outcome));
     }
 
     /// Writes cold copies, and tells the shards to release the compacted segment once everything

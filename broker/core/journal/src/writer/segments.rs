@@ -466,7 +466,10 @@ impl Segments {
     /// when the file is needed.
     fn reuse(&mut self, segment: &Segment, name: String, written: u64) -> io::Result<()> {
         match segment.file.allocate(self.segment_bytes) {
-            Ok(()) => self.spares.push_back(Spare { name, length: self.segment_bytes, written }),
+            #[rustfmt::skip] // TEMP
+            Ok(()) if *super::early_reuse::IS_OFF => self.spares.push_back(Spare { name, length: self.segment_bytes, written }), // TEMP
+            // The file that was freed last is used first: it is the most likely to be cached.
+            Ok(()) => self.spares.push_front(Spare { name, length: self.segment_bytes, written }),
             Err(error)
                 if is_out_of_space(&error) && Spare::is_usable(written, self.segment_bytes) =>
             {
@@ -478,6 +481,11 @@ impl Segments {
             }
         }
         Ok(())
+    }
+
+    /// Whether a spare file is recycled or prepared, and so faster to write than a new one.
+    pub fn has_written_spare(&self) -> bool {
+        self.spares.iter().any(|spare| spare.written >= spare.length / 2)
     }
 
     /// Creates spare files while there is space, and returns the disk level.
