@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use bellwether_client::{
     Client, Consumer, Delivery, ExchangeKind, Message, Producer, Receipt, Settled, Verdict,
 };
+use bellwether_integration_tests::broker::Broker;
 use bellwether_integration_tests::cluster::Cluster;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -18,7 +19,7 @@ const HANDLERS: usize = 16;
 /// The running brokers and their ensemble.
 pub struct Bellwether {
     /// `None` if the caller owns the cluster.
-    _cluster: Option<Cluster>,
+    cluster: Option<Cluster>,
     addresses: Vec<String>,
     processes: Vec<u32>,
     /// The client that declares and deletes queues.
@@ -30,7 +31,7 @@ impl Bellwether {
     pub async fn connect(cluster: &Cluster) -> Result<Bellwether> {
         let client = Client::connect(cluster.addresses()).await?;
         Ok(Bellwether {
-            _cluster: None,
+            cluster: None,
             addresses: cluster.addresses(),
             processes: Vec::new(),
             client,
@@ -50,7 +51,7 @@ impl system::Cluster for Bellwether {
             processes.push(broker.process_id()?);
         }
         let connected = Bellwether::connect(&cluster).await?;
-        Ok(Bellwether { _cluster: Some(cluster), processes, ..connected })
+        Ok(Bellwether { cluster: Some(cluster), processes, ..connected })
     }
 
     fn version(&self) -> String {
@@ -59,6 +60,10 @@ impl system::Cluster for Bellwether {
 
     fn processes(&self) -> &[u32] {
         &self.processes
+    }
+
+    fn brokers(&self) -> &[Broker] {
+        self.cluster.as_ref().map(Cluster::all_brokers).unwrap_or_default()
     }
 
     async fn declare(&self, queue: &Queue) -> Result<()> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
+use crate::load::hand_offs::HandOffs;
 use crate::system::System;
 use crate::workload::{REPLICAS, Workload};
 
@@ -89,6 +90,9 @@ pub struct Figures {
     /// Total CPU time divided by elapsed time. A value near the number of cores means that the run
     /// is CPU-bound.
     pub cores_busy: f64,
+    /// Measured on Bellwether, if the clients wait for each message.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub hand_offs: Option<HandOffs>,
 }
 
 impl Figures {

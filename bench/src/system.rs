@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bellwether_integration_tests::amqp::Endpoint;
+use bellwether_integration_tests::broker::Broker;
 use bellwether_integration_tests::cluster::Setup;
 use bellwether_integration_tests::sites::{Layout, Sites};
 use bytes::Bytes;
@@ -134,6 +135,11 @@ pub trait Cluster: Sized {
 
     /// The process IDs of all servers and their supporting processes.
     fn processes(&self) -> &[u32];
+
+    /// The servers, if they are Bellwether brokers.
+    fn brokers(&self) -> &[Broker] {
+        &[]
+    }
 
     /// The servers' AMQP ports, if workloads use them.
     fn amqp_endpoints(&self) -> &[Endpoint] {

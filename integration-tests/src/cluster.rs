@@ -313,6 +313,12 @@ impl Cluster {
         &mut self.brokers
     }
 
+    /// Like `brokers`, for reading only.
+    #[must_use]
+    pub fn all_brokers(&self) -> &[Broker] {
+        &self.brokers
+    }
+
     /// A broker's file system, if nothing else of this cluster is stored on it.
     pub fn own_disk(&self, id: u32) -> Result<Option<Disk>> {
         let Some(disks) = &self.disks else { return Ok(None) };

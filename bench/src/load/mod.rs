@@ -4,6 +4,7 @@
 mod body;
 mod consume;
 pub mod cpu;
+pub mod hand_offs;
 mod probe;
 mod produce;
 mod queues;

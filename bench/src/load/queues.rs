@@ -9,6 +9,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::consume::{Arrivals, Consumed, consume};
 use super::cpu::CpuTime;
+use super::hand_offs::HandOffMeter;
 use super::histogram;
 use super::produce::{Pace, Produced, produce};
 use super::task_group::TaskGroup;
@@ -89,6 +90,9 @@ impl<'a, C: Cluster> Queues<'a, C> {
     pub async fn flow(self, pace: impl Fn(Instant) -> Pace) -> Result<Figures> {
         let producers = self.connect_producers().await?;
         let consumers = self.connect_consumers().await?;
+        // With a larger window, many messages share each hand-off.
+        let brokers = if self.workload.window == 1 { self.cluster.brokers() } else { &[] };
+        let meter = HandOffMeter::start(brokers).await?;
         let processes = self.cluster.processes();
         let before = CpuTime::read(processes)?;
         let begun = Instant::now();
@@ -104,9 +108,10 @@ impl<'a, C: Cluster> Queues<'a, C> {
         let consumed = all_arrived(consuming, &arrivals, deliveries).await?;
         let took = begun.elapsed();
         let spent = CpuTime::read(processes)?.since(before);
+        let hand_offs = meter.finish(total(&produced)).await?;
         let figures = self.figures(&produced, &consumed, took, spent)?;
         self.delete().await?;
-        Ok(Figures { confirmed_per_second, ..figures })
+        Ok(Figures { confirmed_per_second, hand_offs, ..figures })
     }
 
     /// Runs the producers, and starts the consumers once every message is confirmed.

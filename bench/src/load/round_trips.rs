@@ -8,6 +8,7 @@ use bellwether_amqp::{BasicProperties, Method};
 use bellwether_integration_tests::amqp::{Connection, Event, Message, Route};
 use tokio::time::timeout;
 
+use super::hand_offs::HandOffMeter;
 use super::queues::Queues;
 use super::{count, histogram, micros};
 use crate::result::{Figures, Latency};
@@ -29,7 +30,7 @@ pub async fn rpc<C: Cluster>(cluster: &C, workload: Workload, time: Duration) ->
     caller.consume_without_acks(REPLY_TO).await?;
     let request = BasicProperties { reply_to: Some(REPLY_TO.into()), ..Default::default() };
     let (route, body) = (Route::to_queue(&queues.first().name), vec![b'x'; workload.payload]);
-    let calling = repeat(time, u64::MAX, async || {
+    let calling = repeat(cluster, time, u64::MAX, async || {
         caller.publish(&route, &request, &body);
         ensure!(message(caller.event().await?)?.body == body, "a reply has the wrong body");
         Ok(())
@@ -57,7 +58,7 @@ pub async fn poll<C: Cluster>(cluster: &C, workload: Workload, time: Duration) -
     let messages = queues.fill(count(POLL_MESSAGES)).await?;
     let mut worker = connect(cluster, 1).await?;
     let get = Method::BasicGet { queue: queues.first().name.clone(), no_ack: false };
-    let figures = repeat(time, messages, async || {
+    let figures = repeat(cluster, time, messages, async || {
         let delivery_tag = message(worker.call(&get).await?)?.tag();
         worker.send(&Method::BasicAck { delivery_tag, multiple: false });
         Ok(())
@@ -82,10 +83,12 @@ fn message(event: Event) -> Result<Message> {
 
 /// Times `round_trip` until `time` has passed or it has run `times`.
 async fn repeat(
+    cluster: &impl Cluster,
     time: Duration,
     times: u64,
     mut round_trip: impl AsyncFnMut() -> Result<()>,
 ) -> Result<Figures> {
+    let meter = HandOffMeter::start(cluster.brokers()).await?;
     let (begun, mut latency) = (Instant::now(), histogram());
     while latency.len() < times && begun.elapsed() < time {
         let sent = Instant::now();
@@ -98,6 +101,7 @@ async fn repeat(
         seconds,
         messages_per_second: messages as f64 / seconds,
         arrival_ms: Latency::of(&latency),
+        hand_offs: meter.finish(messages).await?,
         ..Figures::default()
     })
 }

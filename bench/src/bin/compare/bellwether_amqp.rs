@@ -8,6 +8,7 @@ use bellwether_bench::system::{self, Launch, Queue};
 use bellwether_bench::workload::{Exchange, Workload};
 use bellwether_client::admin::{Component, Parameter};
 use bellwether_integration_tests::amqp::Endpoint;
+use bellwether_integration_tests::broker::Broker;
 use bellwether_integration_tests::cluster::Cluster;
 
 pub struct BellwetherAmqp {
@@ -49,6 +50,10 @@ impl system::Cluster for BellwetherAmqp {
 
     fn processes(&self) -> &[u32] {
         &self.processes
+    }
+
+    fn brokers(&self) -> &[Broker] {
+        self.cluster.all_brokers()
     }
 
     fn amqp_endpoints(&self) -> &[Endpoint] {

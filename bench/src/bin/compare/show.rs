@@ -52,9 +52,10 @@ fn describe(figures: &Figures) -> String {
     }
     let arrival = &figures.arrival_ms;
     let warm = figures.warm_per_second.map(|rate| format!(" (warm: {rate:.0})"));
+    let hand_offs = figures.hand_offs.map(|hand_offs| format!(", {hand_offs}"));
     format!(
         "{:>9.0} messages/s{}, confirm p50 {:.2} ms, p99 {:.2} ms, delivery p50 {:.2} ms, p99 {:.2} ms, \
-         CPU {:.1} µs in servers + {:.1} µs in clients, {:.1} cores busy",
+         CPU {:.1} µs in servers + {:.1} µs in clients, {:.1} cores busy{}",
         figures.messages_per_second,
         warm.unwrap_or_default(),
         figures.confirm_ms.p50,
@@ -64,6 +65,7 @@ fn describe(figures: &Figures) -> String {
         figures.servers_cpu_us,
         figures.load_cpu_us,
         figures.cores_busy,
+        hand_offs.unwrap_or_default(),
     )
 }
 

@@ -9,6 +9,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerIncarnation, StoreId};
 use bellwether_protocol::peer::{PeerFrame, PeerHello, WriteBuffer};
 use bellwether_protocol::{CodecError, Frame, FrameCodec};
+use bellwether_shard::beat;
 use bellwether_shard::shard::input::{
     ConnectionId, LeaseGrants, PeerEvent, PublishOrigin, ShardInput, Side,
 };
@@ -18,12 +19,12 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::mpsc;
 use tokio_util::codec::Decoder;
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
-use super::demux::{Demux, ForShard};
+use super::demux::Demux;
+use super::dispatch::Dispatcher;
 use super::forward::{ForwardOrigin, PendingForwards};
 use super::fragment::Reassembler;
 use super::handshake::Framed;
@@ -45,13 +46,6 @@ const IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 pub fn idle_timeout(session_timeout: Duration) -> Duration {
     session_timeout.clamp(IDLE_TIMEOUT_MIN, IDLE_TIMEOUT_MAX)
 }
-
-/// Reads that may be queued for the shards. When the queue is full the socket is not read, which
-/// also delays lease grants.
-const INBOX_READS_MAX: usize = 64;
-
-/// How often a reader that waits for the shards excuses its peer.
-const BACKPRESSURE_POLL: Duration = Duration::from_millis(100);
 
 /// Size of a read buffer, in bytes.
 const READ_BYTES: usize = 256 * 1024;
@@ -140,9 +134,7 @@ impl PeerConnection {
         shared: &Arc<Shared>,
         framed: Framed<Stream>,
     ) -> ConnectionEnd {
-        let (inbox, read_buffer) = mpsc::channel(INBOX_READS_MAX);
-        let hand_on =
-            shared.tracker.spawn(dispatch_to_shards(self.clone(), shared.clone(), read_buffer));
+        let (dispatcher, hand_on) = Dispatcher::start(self.clone(), shared.clone());
         let Framed { stream, read_buffer, mut codec } = framed;
         codec.set_growth_min(READ_BYTES);
         let (read_half, mut write_half) = stream.into_split();
@@ -159,7 +151,7 @@ impl PeerConnection {
         let mut is_mid_write = false;
         let is_acceptor = self.side == Side::Accepted;
         let end = tokio::select! {
-            end = reader.run(inbox) => end,
+            end = reader.run(dispatcher) => end,
             end = self.write(shared, &mut write_half, &mut is_mid_write) => end,
             () = self.keep_up(shared) => ConnectionEnd::Closed,
         };
@@ -249,13 +241,13 @@ impl PeerConnection {
         if self.side == Side::Dialed {
             return std::future::pending().await;
         }
+        // The first grant returns before the leader can commit anything with that follower.
+        let mut has_had_follower = shared.has_had_follower.subscribe();
+        has_had_follower.wait_for(|has| *has).await.expect("`shared` holds the sender");
         // Request every T/6, so that three consecutive grants may be late before the lease of 2T/3
         // expires.
         let every = (self.grant_duration(shared) / 6).max(Duration::from_millis(1));
-        let mut ticker = tokio::time::interval(every);
-        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            ticker.tick().await;
             // Read the clock before sending the request. A lease that counted from a later time
             // would last too long.
             let number = self.clock().record_request(Instant::now());
@@ -264,6 +256,7 @@ impl PeerConnection {
             {
                 return;
             }
+            beat::sleep(every).await;
         }
     }
 
@@ -354,7 +347,7 @@ struct Reader<R> {
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
-    async fn run(&mut self, inbox: mpsc::Sender<Vec<ForShard>>) -> ConnectionEnd {
+    async fn run(&mut self, dispatcher: Dispatcher) -> ConnectionEnd {
         loop {
             // The first pass counts the handshake, so each new connection can stall again.
             if self.connection.side == Side::Dialed {
@@ -372,7 +365,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 }
             }
             if let Some(sorted) = self.demux.take()
-                && !self.pass_on(&inbox, sorted).await
+                && !dispatcher.pass_on(sorted).await
             {
                 return ConnectionEnd::Closed;
             }
@@ -389,18 +382,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// Queues the frames of one read for the shards. Returns `false` if they are gone.
-    async fn pass_on(&mut self, inbox: &mpsc::Sender<Vec<ForShard>>, read: Vec<ForShard>) -> bool {
-        // While this broker does not read, the silence on the socket is no stall of the peer.
-        while inbox.capacity() == 0 && !inbox.is_closed() {
-            let _may_have_room = tokio::time::timeout(BACKPRESSURE_POLL, inbox.reserve()).await;
-            self.shared.probes.excuse(self.connection.peer);
-        }
-        inbox.send(read).await.is_ok()
-    }
-
     fn handle_frame(&mut self, frame: PeerFrame) -> Result<(), ConnectionEnd> {
         check_direction(self.connection.side, &frame).map_err(ConnectionEnd::Broken)?;
+        self.shared.metrics.peer_frames_received.increment();
         match frame {
             PeerFrame::Heartbeat => {}
             PeerFrame::Goodbye(error) => {
@@ -459,6 +443,10 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 if let Some(append) = whole.map_err(|error| broken(&error))? {
                     self.demux.frame(append);
                 }
+            }
+            PeerFrame::Subscribe(subscriptions) => {
+                self.shared.has_had_follower.send_if_modified(|has| !std::mem::replace(has, true));
+                self.demux.frame(PeerFrame::Subscribe(subscriptions));
             }
             PeerFrame::Unsubscribe(queues) => {
                 for (queue, _) in &queues {
@@ -530,48 +518,4 @@ fn check_direction(side: Side, frame: &PeerFrame) -> Result<(), ErrorBody> {
         ErrorCode::UnexpectedFrame,
         "this frame is not allowed in this direction of a peer connection",
     ))
-}
-
-/// Sends received frames to the shards in order, preceded by `Up` and followed by `Down`.
-async fn dispatch_to_shards(
-    connection: Arc<PeerConnection>,
-    shared: Arc<Shared>,
-    mut arrived: mpsc::Receiver<Vec<ForShard>>,
-) {
-    let shards = &shared.shards;
-    shared.register_connection(&connection).await;
-    let (peer, side, id) = (connection.peer, connection.side, connection.id);
-    shared.metrics.peer_connections.add(1);
-    for shard in 0..shards.shards() {
-        let promises = (side == Side::Accepted).then(|| connection.lease_grants.clone());
-        let up = PeerEvent::Up { peer, store: connection.store, side, promises };
-        shards.send(shard, ShardInput::Peer(up)).await;
-    }
-    while let Some(sorted) = arrived.recv().await {
-        if side == Side::Dialed {
-            shared.wait_for_journal(|| arrived.is_closed()).await;
-        }
-        for (shard, for_shard) in sorted.into_iter().enumerate() {
-            let ForShard { frames, publishes } = for_shard;
-            if !frames.is_empty() {
-                shards
-                    .send(
-                        shard,
-                        ShardInput::Peer(PeerEvent::Frames { peer, side, connection: id, frames }),
-                    )
-                    .await;
-            }
-            if !publishes.is_empty() {
-                shards.send(shard, ShardInput::Publish(publishes)).await;
-            }
-        }
-    }
-    for shard in 0..shards.shards() {
-        shards.send(shard, ShardInput::Peer(PeerEvent::Down { peer, side, connection: id })).await;
-    }
-    // Unregister only now. The next connection waits for the registered one, so no shard can see
-    // this `Down` after that connection's `Up`.
-    shared.unregister_connection(&connection);
-    shared.metrics.peer_connections.subtract(1);
-    connection.finished.cancel();
 }
