@@ -118,7 +118,7 @@ async fn pull(
     };
     withdrawn.armed = false;
     match answer {
-        Answer::Response(Response::Pulled { total }) => Some(total),
+        Answer::Response(Response::Pulled { total, .. }) => Some(total),
         Answer::Response(_) | Answer::Failure(_) | Answer::Lost { .. } => None,
     }
 }

@@ -63,7 +63,7 @@ async fn a_get_sends_one_pull_and_completes_when_its_last_message_arrives() {
     assert_eq!(request, Request::Pull { consumer, messages: 10, waits: true });
     session.deliver(consumer, 1, 100, &["a", "b"]).await;
     // One delivery waited for the leader's lease and arrives after the response.
-    session.respond(id, Response::Pulled { total: 3 }).await;
+    session.respond(id, Response::Pulled { total: 3, ready: None }).await;
     session.deliver(consumer, 1, 102, &["c"]).await;
     let (got, _puller) = soon("the messages", getting).await.unwrap();
     assert_eq!(offsets(&got), [100, 101, 102]);
@@ -84,7 +84,7 @@ async fn a_get_that_times_out_cancels_its_pull_and_returns_what_arrived() {
             session.deliver(consumer, 1, 100, &["a"]).await;
         }
         for id in [first, second] {
-            session.respond(id, Response::Pulled { total: delivered }).await;
+            session.respond(id, Response::Pulled { total: delivered, ready: None }).await;
         }
         let (got, again) = soon("the end of the get", getting).await.unwrap();
         assert_eq!(got.len() as u64, delivered);
@@ -99,7 +99,7 @@ async fn a_get_continues_at_the_next_leader_and_keeps_earlier_deliveries() {
     let getting = tokio::spawn(async move { (puller.get(1, LONG).await.unwrap(), puller) });
     let (id, _) = session.request().await;
     session.deliver(consumer, 1, 100, &["a"]).await;
-    session.respond(id, Response::Pulled { total: 1 }).await;
+    session.respond(id, Response::Pulled { total: 1, ready: None }).await;
     let (held, mut puller) = soon("a message", getting).await.unwrap();
     let getting = tokio::spawn(async move { (puller.get(5, LONG).await.unwrap(), puller) });
     session.request().await;
@@ -110,7 +110,7 @@ async fn a_get_continues_at_the_next_leader_and_keeps_earlier_deliveries() {
     let (id, request) = session.request().await;
     assert_eq!(request, Request::Pull { consumer, messages: 5, waits: true });
     session.deliver(consumer, 2, 101, &["b"]).await;
-    session.respond(id, Response::Pulled { total: 1 }).await;
+    session.respond(id, Response::Pulled { total: 1, ready: None }).await;
     let (got, _puller) = soon("the second message", getting).await.unwrap();
     assert_eq!((offsets(&held), offsets(&got)), (vec![100], vec![101]));
 }

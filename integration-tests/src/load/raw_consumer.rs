@@ -332,7 +332,7 @@ impl RawConsumer {
                     self.unsettled.remove(&offset);
                 }
             }
-            BrokerFrame::Response { response: Response::Pulled { total }, .. } => {
+            BrokerFrame::Response { response: Response::Pulled { total, .. }, .. } => {
                 session.pulls = false;
                 self.recorder.pulled(session.at, total);
             }

@@ -125,6 +125,8 @@ pub enum Response {
         /// Messages assigned to the consumer by all pulls since it attached. The last ones may
         /// still be in transit.
         total: u64,
+        /// The ready messages that are left. Only a relay is told, and not by a broker of 0.1.8.
+        ready: Option<u64>,
     },
     /// The messages that a consumer acquired by offset.
     Taken {

@@ -177,7 +177,8 @@ impl Wire for Response {
             Response::RelayCounts(counts) => put_struct_variant(out, kind::RELAY_COUNTS, counts),
             Response::PeerReport(report) => put_struct_variant(out, CHECK_PEER, report),
             Response::LastPublishingId(id) => put_variant(out, LAST_PUBLISHING_ID, &[id]),
-            Response::Pulled { total } => put_variant(out, kind::PULLED, &[total]),
+            Response::Pulled { total, ready: None } => put_variant(out, kind::PULLED, &[total]),
+            Response::Pulled { total, ready } => put_variant(out, kind::PULLED, &[total, ready]),
             Response::Taken { epoch, held } => put_variant(out, kind::TAKEN, &[epoch, held]),
             Response::ConsumerAttached(attached) => {
                 put_struct_variant(out, kind::CONSUMER_ATTACHED, attached);
@@ -268,7 +269,10 @@ impl Wire for Response {
             kind::RELAY_COUNTS => Response::RelayCounts(items.fields()?),
             CHECK_PEER => Response::PeerReport(items.fields()?),
             LAST_PUBLISHING_ID => Response::LastPublishingId(items.next("LastPublishingId.id")?),
-            kind::PULLED => Response::Pulled { total: items.next("Pulled.total")? },
+            kind::PULLED => Response::Pulled {
+                total: items.next("Pulled.total")?,
+                ready: items.next_or_default("Pulled.ready")?,
+            },
             kind::CONSUMER_ATTACHED => Response::ConsumerAttached(items.fields()?),
             kind => return Err(unknown("response", kind)),
         };

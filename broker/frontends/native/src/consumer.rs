@@ -340,10 +340,12 @@ impl ConsumerSink for ClientConsumer {
         }
     }
 
-    fn pulled(&self, total: u64) {
+    fn pulled(&self, total: u64, ready: Option<u64>) {
         let open = self.open_pulls().pop_front();
         if let Some(id) = open {
-            self.outbox.push(BrokerFrame::Response { id, response: Response::Pulled { total } });
+            let ready = ready.filter(|_| self.service.serves_relay);
+            let response = Response::Pulled { total, ready };
+            self.outbox.push(BrokerFrame::Response { id, response });
         }
     }
 

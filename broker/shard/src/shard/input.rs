@@ -464,9 +464,9 @@ pub trait ConsumerSink: Send + Sync {
     fn settled(&self, up_to: u64);
     /// The settle failed, or its outcome is unknown.
     fn settle_failed(&self, number: u64, error: ErrorBody);
-    /// The oldest open pull is complete. The argument is the total of messages sent since the
-    /// attach. Only for pull consumers.
-    fn pulled(&self, _total: u64) {}
+    /// The oldest open pull is complete. `total` counts the messages sent since the attach, and
+    /// `ready` those that are left, unless a later pull has ended it. Only for pull consumers.
+    fn pulled(&self, _total: u64, _ready: Option<u64>) {}
     /// The ack timeout of these messages expired, and they were revoked. For a native reader of a
     /// stream, retention removed them before they were sent.
     fn revoked(&self, _ranges: Vec<OffsetRange>) {}

@@ -290,7 +290,8 @@ fn responses() -> Vec<(&'static str, Response)> {
                 AmqpDeclaration { durable: true, arguments: "{}".to_owned() },
             )]),
         ),
-        ("Pulled", Response::Pulled { total: 12 }),
+        ("Pulled", Response::Pulled { total: 12, ready: None }),
+        ("Pulled with ready", Response::Pulled { total: 12, ready: Some(3) }),
         (
             "Taken",
             Response::Taken {

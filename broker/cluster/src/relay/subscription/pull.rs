@@ -1,7 +1,5 @@
 //! Fetches single messages for a pull subscription.
 
-use std::pin::pin;
-
 use bellwether_protocol::client::{Request, Response};
 use bellwether_protocol::error::ErrorBody;
 use tokio::time::timeout;
@@ -11,6 +9,16 @@ use super::shared::Route;
 use crate::relay::Taken;
 use crate::relay::retry::{self, REQUEST_TIMEOUT};
 use crate::relay::state::{Event, SubscriptionState};
+
+/// The result of one pull.
+enum Pulled {
+    /// A message has arrived. A leader of 0.1.8 does not say how many are left.
+    Message {
+        ready: Option<u64>,
+    },
+    Empty,
+    AttachmentLost,
+}
 
 impl Subscription {
     /// Fetches one message and the number of ready messages left, or `None` if the queue has none.
@@ -35,28 +43,21 @@ impl Subscription {
             let Some(route) = shared.route().filter(|route| route.attachment == attachment) else {
                 continue;
             };
-            let mut counts =
-                pin!(shared.relay.request_counts(&shared.host, shared.queue, false, false));
-            let mut counted = None;
+            let counts = || shared.relay.request_counts(&shared.host, shared.queue, false, false);
+            let mut reported = None;
             if !shared.read(SubscriptionState::has_messages) {
-                // The count follows the pull on the connection, so that both take one round trip.
-                let mut pull = pin!(self.pull(&route));
-                let pulled = loop {
-                    tokio::select! {
-                        biased;
-                        pulled = &mut pull => break pulled,
-                        early = &mut counts, if counted.is_none() => counted = Some(early),
-                    }
-                };
-                match pulled {
-                    Some(true) => {}
-                    Some(false) => return Ok(None),
-                    None => continue,
+                let pull = self.pull(&route);
+                #[rustfmt::skip] // TEMP
+                let pull = async { if bellwether_shard::temp_steps::is_off(3) { tokio::join!(biased; pull, Box::pin(counts())).0 } else { pull.await } }; // TEMP
+                match pull.await {
+                    Pulled::Message { ready } => reported = ready,
+                    Pulled::Empty => return Ok(None),
+                    Pulled::AttachmentLost => continue,
                 }
             }
-            let ready = match counted {
-                Some(counted) => counted?.ready,
-                None => counts.await?.ready,
+            let ready = match reported {
+                Some(ready) => ready,
+                None => Box::pin(counts()).await?.ready,
             };
             // A failover since the pull may have lost the message's claim.
             if let Some(taken) = self.take(1) {
@@ -65,22 +66,22 @@ impl Subscription {
         }
     }
 
-    /// Pulls once. Returns whether a message arrived, or `None` if the attachment was lost.
-    async fn pull(&self, route: &Route) -> Option<bool> {
+    /// Pulls once.
+    async fn pull(&self, route: &Route) -> Pulled {
         let (shared, attachment) = (self.shared(), route.attachment);
         let request = Request::Pull { consumer: route.consumer, messages: 1, waits: false };
         let answer = tokio::select! {
             answer = route.connection.call(request) => answer,
-            () = shared.lost(attachment) => return None,
+            () = shared.lost(attachment) => return Pulled::AttachmentLost,
         };
         let error = match answer {
-            Ok(Response::Pulled { total }) => {
+            Ok(Response::Pulled { total, ready }) => {
                 // The answer may overtake the delivery.
                 let arrived = |state: &SubscriptionState| match state.is_current(attachment) {
-                    true => {
-                        (state.received_messages() >= total).then(|| Some(state.has_messages()))
-                    }
-                    false => Some(None),
+                    true if state.received_messages() < total => None,
+                    true if state.has_messages() => Some(Pulled::Message { ready }),
+                    true => Some(Pulled::Empty),
+                    false => Some(Pulled::AttachmentLost),
                 };
                 return shared.wait(arrived).await;
             }
@@ -88,6 +89,6 @@ impl Subscription {
             Err(error) => error,
         };
         shared.handle_event(attachment, Event::Lost(error));
-        None
+        Pulled::AttachmentLost
     }
 }

@@ -197,7 +197,7 @@ async fn get_follows_a_requeue_and_waits_for_a_delivery_that_the_answer_overtook
     let mut fixture = Fixture::new();
     let (subscription, mut far, consumer) = fixture.attached(PULL).await;
     let getting = get(&subscription);
-    let request = far.answer(Response::Pulled { total: 1 }).await;
+    let request = far.answer(Response::Pulled { total: 1, ready: None }).await;
     assert_eq!(request, Request::Pull { consumer, messages: 1, waits: false });
     until_idle().await;
     far.deliver(consumer, 1, run(5..6)).await;
@@ -208,8 +208,22 @@ async fn get_follows_a_requeue_and_waits_for_a_delivery_that_the_answer_overtook
     settle_one(&subscription, Settlement::Return, 0);
     let getting = get(&subscription);
     far.settle().await;
-    far.answer(Response::Pulled { total: 1 }).await;
+    far.answer(Response::Pulled { total: 1, ready: None }).await;
     assert_eq!(getting.await.unwrap(), Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn get_takes_one_request_if_the_leader_reports_the_count() {
+    let mut fixture = Fixture::new();
+    let (subscription, mut far, consumer) = fixture.attached(PULL).await;
+    for offset in 0..2 {
+        let getting = get(&subscription);
+        let request = far.answer(Response::Pulled { total: offset + 1, ready: Some(7) }).await;
+        assert_eq!(request, Request::Pull { consumer, messages: 1, waits: false });
+        far.deliver(consumer, 1, run(offset..offset + 1)).await;
+        let (taken, left) = getting.await.unwrap().unwrap().unwrap();
+        assert_eq!((contents(&taken), left), (vec![(offset, offset)], 7));
+    }
 }
 
 #[tokio::test(start_paused = true)]

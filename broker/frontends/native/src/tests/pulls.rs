@@ -29,8 +29,8 @@ async fn consumer_that_moves_messages_cannot_pull() {
         let asked = world.ask(pull).await;
         let pulls = |input| matches!(input, ShardInput::Pull { .. }).then_some(());
         world.test_broker.shard.next(pulls).await;
-        consumer.sink.pulled(0);
-        let response = Response::Pulled { total: 0 };
+        consumer.sink.pulled(0, Some(3));
+        let response = Response::Pulled { total: 0, ready: None };
         assert_eq!(world.answer().await, BrokerFrame::Response { id: asked, response });
     }
 }

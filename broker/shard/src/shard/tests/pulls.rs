@@ -64,7 +64,7 @@ impl ConsumerSink for EventRecorder {
     fn settle_failed(&self, number: u64, error: ErrorBody) {
         self.record(ConsumerEvent::Failed(number, error.code));
     }
-    fn pulled(&self, total: u64) {
+    fn pulled(&self, total: u64, _ready: Option<u64>) {
         self.record(ConsumerEvent::Pulled(total));
     }
     fn revoked(&self, ranges: Vec<OffsetRange>) {

@@ -16,7 +16,11 @@ pub(super) struct Inbox {
     /// Offsets, and whether each was marked as redelivered.
     messages: Mutex<Vec<(u64, bool)>>,
     completed_pulls: AtomicU64,
+    /// The ready messages that the last pull reported.
+    pub left: Mutex<Option<u64>>,
     pub confirms: AtomicU64,
+    /// The number of the last confirmed settle.
+    pub settled: AtomicU64,
     pub is_closed: AtomicBool,
     role: Mutex<Option<ReaderRole>>,
     selector: Option<Arc<dyn MessageSelector>>,
@@ -60,13 +64,15 @@ impl ConsumerSink for Inbox {
         }
         true
     }
-    fn settled(&self, _up_to: u64) {
+    fn settled(&self, up_to: u64) {
+        self.settled.store(up_to, Relaxed);
         self.confirms.fetch_add(1, Relaxed);
     }
     fn settle_failed(&self, number: u64, error: ErrorBody) {
         panic!("settle {number} failed: {error:?}");
     }
-    fn pulled(&self, _total: u64) {
+    fn pulled(&self, _total: u64, ready: Option<u64>) {
+        *self.left.lock() = ready;
         self.completed_pulls.fetch_add(1, Relaxed);
     }
     fn closed(&self, _error: ErrorBody) {
@@ -218,10 +224,14 @@ impl Served {
     }
 
     pub fn settle(&mut self, key: u64, settlement: Settlement, offset: u64) {
+        self.settle_numbered(key, settlement, offset, 1);
+    }
+
+    pub fn settle_numbered(&mut self, key: u64, settlement: Settlement, offset: u64, number: u64) {
         self.input(ShardInput::Settle(vec![ConsumerSettle {
             queue: self.queue,
             consumer: ConsumerKey(key),
-            number: 1,
+            number,
             epoch: self.world.shard.serves(self.queue).unwrap_or(Epoch(1)),
             settlement,
             ranges: vec![OffsetRange::new(Offset(offset), Offset(offset + 1))],
