@@ -28,6 +28,7 @@ mod leader_changes;
 mod length_limits;
 mod lifecycle;
 mod outdated_limits;
+mod polling;
 mod priorities;
 mod pulls;
 mod random_frames;

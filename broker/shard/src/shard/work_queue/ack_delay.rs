@@ -1,11 +1,12 @@
 //! Delayed acks, as in TCP. When messages pass through a queue one at a time, each ack would take a
 //! replication round of its own. It waits for the next publish instead, and shares that one's frames
-//! and syncs. A delayed ack is unconfirmed, so G3 is not at stake.
+//! and syncs. The acks of clients that poll a backlog wait for each other in the same way. A delayed
+//! ack is unconfirmed, so G3 is not at stake.
 
 use std::time::{Duration, Instant};
 
-/// The longest gap in a run of publishes, and the wait after which the next tick appends an ack.
-const PUBLISH_GAP_MAX: Duration = Duration::from_millis(5);
+/// The longest gap in a run of publishes or gets, and the wait after which the next tick appends an ack.
+const RUN_GAP_MAX: Duration = Duration::from_millis(5);
 /// The turns with publishes that make a run.
 const RUN_TURNS_MIN: u32 = 32;
 /// With more messages, the consumers are behind, and may be waiting for their acks' commits.
@@ -13,6 +14,9 @@ const QUEUE_LENGTH_MAX: u64 = 4;
 /// A publisher may itself wait for the ack. So a delay without a publish doubles the run that is
 /// needed, at most this often, until a delay succeeds again.
 const DOUBLINGS_MAX: u32 = 8;
+/// The polled acks that share a record. Their messages are delivered again if the client's broker
+/// dies meanwhile, and they widen the delivery window.
+const POLLED_ACKS_MAX: usize = 32;
 
 #[derive(Default)]
 pub(super) struct AckDelay {
@@ -21,6 +25,8 @@ pub(super) struct AckDelay {
     run_turns: u32,
     doublings: u32,
     deadline: Option<Instant>,
+    last_get_at: Option<Instant>,
+    polled_deadline: Option<Instant>,
 }
 
 impl AckDelay {
@@ -28,8 +34,9 @@ impl AckDelay {
     /// turn has appended a publish.
     pub fn note_turn(&mut self, now: Instant, published: u64) -> bool {
         let has_published = std::mem::replace(&mut self.published, published) != published;
-        let has_gap = self.last_publish_at.is_none_or(|at| now >= at + PUBLISH_GAP_MAX);
+        let has_gap = self.last_publish_at.is_none_or(|at| now >= at + RUN_GAP_MAX);
         let was_delaying = self.deadline.take().is_some();
+        self.polled_deadline = None;
         if has_gap {
             self.run_turns = 0;
         }
@@ -48,13 +55,24 @@ impl AckDelay {
     /// Returns whether the acks wait beyond this turn.
     pub fn try_delay(&mut self, queue_length: u64) -> bool {
         if self.run_turns >= RUN_TURNS_MIN << self.doublings && queue_length <= QUEUE_LENGTH_MAX {
-            self.deadline = self.last_publish_at.map(|at| at + PUBLISH_GAP_MAX);
+            self.deadline = self.last_publish_at.map(|at| at + RUN_GAP_MAX);
         }
         self.deadline.is_some()
     }
 
+    pub fn note_get(&mut self, now: Instant) {
+        self.last_get_at = Some(now);
+    }
+
+    /// Returns whether `acks` of polling clients wait beyond this turn.
+    pub fn try_delay_polled(&mut self, now: Instant, acks: usize) -> bool {
+        let run_ends_at = self.last_get_at.map(|at| at + RUN_GAP_MAX);
+        self.polled_deadline = run_ends_at.filter(|at| now < *at && acks < POLLED_ACKS_MAX);
+        self.polled_deadline.is_some()
+    }
+
     pub fn deadline(&self) -> Option<Instant> {
-        self.deadline
+        self.deadline.or(self.polled_deadline)
     }
 }
 

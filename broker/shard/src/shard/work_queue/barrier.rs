@@ -42,9 +42,24 @@ enum Read {
     Counts { committed: bool, reply: Reply<RelayCounts> },
 }
 
+impl Read {
+    fn waits(&self, pull_waits: bool) -> bool {
+        match self {
+            Read::Pull { .. } => pull_waits,
+            Read::Counts { committed, .. } => *committed,
+        }
+    }
+}
+
 impl Barriers {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Whether a read of this turn will wait for a commit, which must include the earlier settles.
+    pub fn awaits_settles(&self, log: &ReplicatedLog) -> bool {
+        let mut arrived = self.0.iter().rev().take_while(|one| one.end.is_none());
+        arrived.any(|one| one.read.waits(may_head_change(log)))
     }
 
     /// Adds a relayed pull that does not wait for new messages.
@@ -133,11 +148,7 @@ impl Barriers {
         let pull_waits = may_head_change(log) || may_unblock_group(log, || pulls.count() as u64);
         let log_end = ctx.logs.end(log.id());
         for barrier in self.0.iter_mut().rev().take_while(|one| one.end.is_none()) {
-            let waits = match barrier.read {
-                Read::Pull { .. } => pull_waits,
-                Read::Counts { committed, .. } => committed,
-            };
-            barrier.end = Some(if waits { log_end } else { Offset(0) });
+            barrier.end = Some(if barrier.read.waits(pull_waits) { log_end } else { Offset(0) });
         }
     }
 

@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use super::ack_delay::AckDelay;
 use super::consumers::Consumers;
+use super::length_limit::has_length_limit;
 use super::requeue::{append_outcomes, requeue_time_ms};
 use crate::shard::context::ShardContext;
 use crate::shard::input::ConsumerSettle;
@@ -40,6 +41,8 @@ struct SettleBatch {
     requeues: BTreeMap<(RequeueCause, Option<u64>), Vec<OffsetRange>>,
     /// The settles to confirm on commit.
     to_confirm: Vec<SettleId>,
+    /// Whether any is from a consumer that is not known to poll on without its confirm.
+    may_be_awaited: bool,
 }
 
 impl SettleBatch {
@@ -96,27 +99,55 @@ impl Settles {
             }
         };
         self.batch.to_confirm.push(id);
+        self.batch.may_be_awaited |= !consumers.note_settle(key, settle.number);
         consumers.release(log, key, messages);
         ctx.touch(log.id());
     }
 
-    /// Appends the batch, unless it has only acks that can share a later record: with the next
-    /// wave or publish, or once the previous settles are committed. An ack frees its prefetch at
-    /// once, whereas a requeued message cannot be delivered until its commit.
-    pub fn append_or_hold(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+    /// Appends the batch, unless it has only acks that can share a later record. This is the one
+    /// place that decides it. An ack frees its prefetch at once, whereas a requeued message, the
+    /// next one of a group and a read that `is_awaited` by its client all need the commit.
+    pub fn append_or_hold(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        is_awaited: bool,
+    ) {
         let has_published = self.delay.note_turn(ctx.now, log.counters().published_messages);
         let SettleBatch { acks, rejects, requeues, .. } = &self.batch;
         let are_acks = !acks.is_empty() && rejects.is_empty() && requeues.is_empty();
-        if !are_acks || log.replica().leader_epoch().is_none() {
-            self.append(log, ctx);
-        } else if ctx.waves.is_holding() {
-            ctx.waves.hold_acks(log.id());
-        } else if self.end <= log.replica().log().high_watermark {
-            let is_delayed = !has_published && self.delay.try_delay(log.machine().retained());
-            if !is_delayed {
-                self.append(log, ctx);
-            }
+        let is_urgent = is_awaited || !are_acks || log.definition().behavior.group_by.is_some();
+        if is_urgent || log.replica().leader_epoch().is_none() {
+            return self.append(log, ctx);
         }
+        if ctx.waves.is_holding() {
+            return ctx.waves.hold_acks(log.id());
+        }
+        let is_record_in_flight = self.end > log.replica().log().high_watermark;
+        if !is_record_in_flight && (has_published || !self.try_delay(log, ctx.now)) {
+            self.append(log, ctx);
+        }
+    }
+
+    /// Returns whether the acks wait for the next publish, or for more acks of polling clients.
+    fn try_delay(&mut self, log: &ReplicatedLog, now: Instant) -> bool {
+        // At a length limit, a publisher may need the space.
+        let polling_goes_on = !self.batch.may_be_awaited
+            && log.machine().ready() > 0
+            && !has_length_limit(log.definition());
+        let polling_goes_on = polling_goes_on && !crate::temp_steps::is_off(2); // TEMP
+        self.delay.try_delay(log.machine().retained())
+            || polling_goes_on && self.delay.try_delay_polled(now, self.batch.to_confirm.len())
+    }
+
+    /// Records a relayed pull that does not wait for new messages.
+    pub fn note_get(&mut self, now: Instant) {
+        self.delay.note_get(now);
+    }
+
+    /// Keeps the present acks from waiting for those of further gets.
+    pub fn end_poll_delay(&mut self) {
+        self.batch.may_be_awaited |= !self.batch.to_confirm.is_empty();
     }
 
     /// When the delayed acks must be appended.

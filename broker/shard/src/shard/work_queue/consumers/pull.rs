@@ -11,12 +11,20 @@ use crate::shard::request::send_reply;
 use crate::shard::work_queue::chosen::check_basis;
 use crate::shard::work_queue::message_move::MOVE_BYTES_MAX;
 
+/// The gets in a row that show that a client does not wait for the commit of its acks. One that
+/// uses transactions never gets there.
+const GETS_AHEAD_MIN: u32 = 8;
+
 /// The state of a pull consumer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pulls {
     /// Messages sent to it since it attached.
     pub total: u64,
     open: Option<Pull>,
+    /// The number of its latest settle.
+    last_settle: u64,
+    /// Its gets in a row that have arrived before its latest settle was committed.
+    gets_ahead: u32,
 }
 
 /// An open pull request.
@@ -33,12 +41,31 @@ impl Consumers {
         self.attached.get(&key).is_some_and(|one| one.pulls.is_some() && one.relayed.is_some())
     }
 
+    /// Records a relayed pull that does not wait for new messages.
+    pub fn note_get(&mut self, key: ConsumerKey) {
+        if let Some(consumer) = self.attached.get_mut(&key)
+            && let Some(pulls) = &mut consumer.pulls
+        {
+            let is_ahead = pulls.last_settle > consumer.settled;
+            pulls.gets_ahead = if is_ahead { pulls.gets_ahead.saturating_add(1) } else { 0 };
+        }
+    }
+
+    /// Records a settle. Returns whether its consumer polls on without waiting for the commit.
+    pub fn note_settle(&mut self, key: ConsumerKey, number: u64) -> bool {
+        let Some(consumer) = self.attached.get_mut(&key) else { return false };
+        let Some(pulls) = &mut consumer.pulls else { return false };
+        pulls.last_settle = number;
+        let is_closing = consumer.relayed.is_some_and(|relayed| relayed.prefetch() == 0);
+        pulls.gets_ahead >= GETS_AHEAD_MIN && !is_closing
+    }
+
     /// Completes a pull that was never started.
     pub fn skip_pull(&self, key: ConsumerKey) {
         if let Some(consumer) = self.attached.get(&key)
             && let Some(pulls) = consumer.pulls
         {
-            consumer.sink.pulled(pulls.total);
+            consumer.sink.pulled(pulls.total, None);
         }
     }
 
@@ -55,7 +82,7 @@ impl Consumers {
         let Some(pulls) = &mut consumer.pulls else { return };
         let before = pulls.open.replace(Pull { from: pulls.total, waits });
         if before.is_some() {
-            consumer.sink.pulled(pulls.total);
+            consumer.sink.pulled(pulls.total, None);
         }
         // The byte prefetch applies per pull, regardless of messages held from earlier pulls.
         consumer.reset_held_bytes();
@@ -79,7 +106,7 @@ impl Consumers {
         let mut over = Vec::new();
         self.pulling.retain(|key| {
             let Some(consumer) = self.attached.get_mut(key) else { return false };
-            let Some(Pulls { total, open }) = consumer.pulls else { return false };
+            let Some(pulls @ Pulls { total, open, .. }) = consumer.pulls else { return false };
             let Some(Pull { from, waits }) = open else { return false };
             let (left, got) = (log.machine().granted(key.0), total - from);
             if consumer.has_pending_deliveries() {
@@ -94,8 +121,8 @@ impl Consumers {
             if left > 0 && (consumer.is_blocked() || waits_for_window || got == 0 && may_come) {
                 return true;
             }
-            consumer.pulls = Some(Pulls { total, open: None });
-            consumer.sink.pulled(total);
+            consumer.pulls = Some(Pulls { open: None, ..pulls });
+            consumer.sink.pulled(total, Some(log.machine().waiting()));
             over.push(*key);
             false
         });

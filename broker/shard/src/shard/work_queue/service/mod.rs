@@ -171,11 +171,9 @@ impl Service for WorkQueue {
     }
 
     fn append_pending(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
-        // A waiting read must see the settles that came before it, and a group waits for its ack.
-        match self.barriers.is_empty() && log.definition().behavior.group_by.is_none() {
-            true => self.settles.append_or_hold(log, ctx),
-            false => self.settles.append(log, ctx),
-        }
+        let is_awaited = self.barriers.awaits_settles(log);
+        let is_awaited = is_awaited || crate::temp_steps::is_off(2) && !self.barriers.is_empty(); // TEMP
+        self.settles.append_or_hold(log, ctx, is_awaited);
         self.consumers.requeue_overdue(log, ctx);
     }
 

@@ -197,6 +197,11 @@ impl WorkQueue {
             return Ok(());
         };
         self.note_departure(ctx.now, departure);
+        if flow.cancelled {
+            // A consumer that closes waits for the commit of its acks.
+            self.settles.end_poll_delay();
+            ctx.touch(log.id());
+        }
         if flow.drains {
             self.consumers.start_drain(key, reply);
         } else {
@@ -220,6 +225,8 @@ impl WorkQueue {
                 self.consumers.skip_pull(key);
             }
             if !waits {
+                self.consumers.note_get(key);
+                self.settles.note_get(ctx.now);
                 return self.barriers.push_pull(ctx.now, key, messages);
             }
         }
