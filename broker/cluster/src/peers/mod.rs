@@ -7,6 +7,7 @@ mod accept;
 mod connection;
 mod demux;
 mod dial;
+mod dispatch;
 mod flapping;
 mod forward;
 mod fragment;
@@ -36,6 +37,7 @@ use bellwether_net::Resolver;
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ClusterId, Epoch, QueueId, StoreId};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_replication::RoundTrips;
+use bellwether_shard::inline_task::InlineTask;
 use bellwether_shard::publish::{PeerPort, ShardPort};
 use bellwether_shard::shard::input::{
     Leases, LiveBrokers, PeerEvent, QueuePublish, ShardInput, Side,
@@ -147,6 +149,8 @@ pub struct Shared {
     suspects: Mutex<HashMap<BrokerId, Suspect>>,
     /// When each broker was last granted a lease. The time is stored before the grant is sent.
     granted_at: Mutex<HashMap<BrokerId, std::time::Instant>>,
+    /// Whether a follower has ever subscribed here. Until then nothing needs a lease grant.
+    has_had_follower: watch::Sender<bool>,
     resolver: Resolver,
     outages: Outages,
     flapping: Flapping,
@@ -214,6 +218,7 @@ impl Peers {
             targets: Mutex::default(),
             suspects: Mutex::default(),
             granted_at: Mutex::default(),
+            has_had_follower: watch::Sender::new(false),
             resumable: snapshot_resume::Resumable::default(),
             resolver: Resolver::default(),
             outages: Outages::default(),
@@ -268,11 +273,8 @@ impl Peers {
             let broker = record.incarnation.broker;
             let sender = targets.entry(broker).or_insert_with(|| {
                 let (sender, receiver) = watch::channel(None);
-                self.shared.tracker.spawn(dial::keep_dialing(
-                    self.shared.clone(),
-                    broker,
-                    receiver,
-                ));
+                let dialing = dial::keep_dialing(self.shared.clone(), broker, receiver);
+                self.shared.tracker.spawn(InlineTask::new(dialing).temp_step(4)); // TEMP
                 sender
             });
             set_target(sender, Some(target));
@@ -440,12 +442,14 @@ impl Shared {
     /// Waits while the journal works through a backlog, unless `is_abandoned`. A full or failed
     /// journal is idle, and its shards must still hear from their leaders.
     async fn wait_for_journal(&self, is_abandoned: impl Fn() -> bool) {
-        while self.journal.waiting_bytes.load(Relaxed) > JOURNAL_BACKLOG_MAX
-            && self.journal.busy_for().is_some()
-            && !is_abandoned()
-        {
+        while self.has_journal_backlog() && !is_abandoned() {
             tokio::time::sleep(JOURNAL_POLL_INTERVAL).await;
         }
+    }
+
+    fn has_journal_backlog(&self) -> bool {
+        self.journal.waiting_bytes.load(Relaxed) > JOURNAL_BACKLOG_MAX
+            && self.journal.busy_for().is_some()
     }
 
     /// The peers that this broker's faulty network cuts off. Only a broker that is judged slow has

@@ -42,9 +42,47 @@ async fn a_frame_about_many_queues_is_split_by_shard() {
     }
 }
 
+/// The reader sends to the mailbox itself until that is full, and again once nothing is queued.
+#[tokio::test]
+async fn frames_keep_their_order_while_the_mailbox_fills_and_drains() {
+    let (follower, mut leader, _) = follower_and_leader().await;
+    let ask = |number: usize| PeerFrame::PositionAsk(vec![queue(number.try_into().unwrap())]);
+    let send = |number| assert!(follower.peers.to_leader(incarnation_of(1, 1), ask(number)));
+    let mut sent = 0;
+    while leader.inputs.capacity() > 0 {
+        let before = leader.inputs.len();
+        send(sent);
+        sent += 1;
+        let arrived = async {
+            while leader.inputs.len() == before {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(TEST_TIMEOUT, arrived).await.unwrap();
+    }
+    let last = sent + 32;
+    for expected in 0..last {
+        if sent < last {
+            send(sent);
+            sent += 1;
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(leader.next_frame(Some).await, ask(expected));
+    }
+    send(last);
+    assert_eq!(leader.next_frame(Some).await, ask(last));
+}
+
 #[tokio::test]
 async fn grant_extends_the_lease_and_a_lost_connection_ends_it() {
     let (follower, mut leader, grants) = follower_and_leader().await;
+    // Let a frame pass, which takes as long as a grant would.
+    let ask = PeerFrame::PositionAsk(vec![queue(1)]);
+    assert!(follower.peers.to_leader(incarnation_of(1, 1), ask));
+    leader.next_frame(|frame| matches!(frame, PeerFrame::PositionAsk(_)).then_some(())).await;
+    assert!(!grants.is_valid(Instant::now()), "a broker without followers needs no grant");
+    let subscribe = PeerFrame::Subscribe(vec![subscription(queue(1), Epoch(1))]);
+    assert!(follower.peers.to_leader(incarnation_of(1, 1), subscribe));
     eventually("a lease grant arrives", || grants.is_valid(Instant::now())).await;
     let in_the_far_future = Instant::now() + LEASE_GRANT;
     assert!(
@@ -449,6 +487,8 @@ async fn lease_grant_lasts_no_longer_than_the_peers_hello_states() {
     let brief = PeerHello { promise_ms: 30, ..hello_of(2, 1, CLUSTER) };
     handshake::initiate_handshake(&mut framed, &brief, None).await.unwrap();
     let mut follower = Played { framed };
+    let subscribe = PeerFrame::Subscribe(vec![subscription(queue(1), Epoch(1))]);
+    follower.framed.write(&subscribe).await.unwrap();
     let number = loop {
         if let PeerFrame::PromiseAsk { number } = follower.next().await {
             break number;
