@@ -12,6 +12,7 @@ use bellwether_cluster::relay::local::{self, DeliveryReceiver, DeliverySender};
 use bellwether_cluster::relay::{Relay, RelayDialer};
 use bellwether_frontends_native::{self as native, Service};
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, QueueId};
+use bellwether_shard::inline_task::InlineTask;
 use bellwether_shard::publish::ShardPort;
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::ports::RelayPort;
@@ -48,7 +49,8 @@ impl Dialer {
         let (weak, tracker, stop) = (Arc::downgrade(&service), tracker.clone(), stop.clone());
         let accept: Accept = Arc::new(move |stream, deliveries| {
             if let Some(service) = weak.upgrade() {
-                tracker.spawn(native::serve_relay(stream, deliveries, service, stop.clone()));
+                let serving = native::serve_relay(stream, deliveries, service, stop.clone());
+                tracker.spawn(InlineTask::new(serving).temp_step(5)); // TEMP
             }
         });
         self.accept.get_or_init(|| Arc::clone(&accept));

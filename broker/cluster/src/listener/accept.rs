@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::ErrorBody;
+use bellwether_shard::inline_task::InlineTask;
 use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
 use tokio::net::{TcpListener, TcpStream};
@@ -89,7 +90,7 @@ impl Acceptor {
 
     /// Runs an admitted connection in a task of its own.
     pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) {
-        self.connections.spawn(connection);
+        self.connections.spawn(InlineTask::new(connection).temp_step(5)); // TEMP
     }
 
     /// Logs a rejection and runs `farewell`, which sends it to the client. If too many are already

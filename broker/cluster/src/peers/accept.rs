@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::peer::Purpose;
+use bellwether_shard::inline_task::InlineTask;
 use bellwether_shard::shard::input::Side;
 use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
 use tokio::net::{TcpListener, TcpStream};
@@ -45,7 +46,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: TcpListener) {
         };
         let mut slot = shared.pending_handshakes.register(from.ip().to_canonical());
         let shared_by = shared.clone();
-        shared.tracker.spawn(async move {
+        let connection = async move {
             let welcomed = tokio::select! {
                 welcomed = handshake_with_timeout(&shared_by, stream, from) => welcomed,
                 _ = &mut slot => {
@@ -59,7 +60,8 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: TcpListener) {
                 shared_by.pending_handshakes.add_known_address(from.ip().to_canonical());
                 serve(&shared_by, me, framed, theirs).await;
             }
-        });
+        };
+        shared.tracker.spawn(InlineTask::new(connection).temp_step(4)); // TEMP
     }
 }
 

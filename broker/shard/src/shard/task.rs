@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_journal::RecoveredLog;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -11,6 +12,8 @@ use super::background_io::IoCompletion;
 use super::input::ShardInput;
 use super::maintenance::TICK;
 use super::turn::{Shard, WakeReason};
+use crate::beat;
+use crate::inline_task::{PollTime, Woken};
 
 /// Maximum inputs per turn. Their appends share one write and one stream frame (group commit).
 const TURN_INPUTS_MAX: usize = 256;
@@ -44,6 +47,8 @@ impl ShardTask {
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut is_idle = false;
         let mut inputs = Vec::with_capacity(TURN_INPUTS_MAX);
+        let runtime = Handle::current().id();
+        let turn_time = PollTime::default();
         loop {
             let mut wake_reason = WakeReason::Event;
             let mut answer = None;
@@ -64,26 +69,48 @@ impl ShardTask {
             let others = std::iter::from_fn(|| self.completions.try_recv().ok());
             let answers = answer.into_iter().chain(others);
             let count = split_turn(&mut inputs);
+            let is_poll = count > 0 && inputs.iter().all(is_periodic_query);
+            if is_idle && wake_reason == WakeReason::Tick {
+                self.shard.count_skipped_ticks();
+            }
             let began = Instant::now();
-            self.shard.turn(began, wake_reason, answers, inputs.drain(..count));
-            self.shard.context.environment.metrics.shard_turn_max.raise(began.elapsed());
-            // Any event may give a queue time-driven work.
-            let was_idle = std::mem::replace(
-                &mut is_idle,
-                wake_reason == WakeReason::Tick && self.shard.is_idle(IDLE_TICK),
-            );
+            let turn = || self.shard.turn(began, wake_reason, answers, inputs.drain(..count));
+            let mut woken = Woken::new(runtime);
+            // The output of long turns is sent while they go on.
+            if turn_time.is_short() {
+                woken.collect(turn)
+            } else {
+                turn()
+            }
+            let took = began.elapsed();
+            turn_time.record(took);
+            self.shard.context.environment.metrics.shard_turn_max.raise(took);
+            // Any other event may give a queue time-driven work.
+            let may_rest = wake_reason == WakeReason::Tick || is_idle && is_poll;
+            let was_idle =
+                std::mem::replace(&mut is_idle, may_rest && self.shard.is_idle(IDLE_TICK));
             match is_idle {
-                true => ticker.reset_after(IDLE_TICK),
+                true if wake_reason == WakeReason::Tick => ticker.reset_at(beat::next(IDLE_TICK)),
+                true => {}
                 false if wake_reason == WakeReason::Tick => {
                     let due_in = self.shard.next_delivery_start.map_or(TICK, |at| at - began);
-                    ticker.reset_after(pause_after_tick(began.elapsed(), due_in));
+                    ticker.reset_after(pause_after_tick(took, due_in));
                 }
                 false if was_idle => ticker.reset_after(TICK),
                 false => {}
             }
+            // A shard with nothing else to do sends its output itself.
+            if inputs.is_empty() && self.mailbox.is_empty() && !self.shard.has_more_work() {
+                woken.run();
+            }
         }
         self.shard.checkpoint_before_stop();
     }
+}
+
+/// Whether `input` is one of the questions that the broker's monitors keep asking.
+fn is_periodic_query(input: &ShardInput) -> bool {
+    matches!(input, ShardInput::Ping { .. } | ShardInput::UnusableReplicas { .. })
 }
 
 /// The number of `inputs` that fit into one turn. An input that fits only in part is split in two.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::inline_task::InlineTask;
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
 use parking_lot::{Mutex, MutexGuard};
@@ -63,7 +64,8 @@ impl RelayConnections {
         let connection = Arc::<RelayConnection>::default();
         open.insert(key.clone(), Arc::clone(&connection));
         drop(open);
-        tokio::spawn(Arc::clone(self).run(key, Arc::clone(&connection)));
+        let running = Arc::clone(self).run(key, Arc::clone(&connection));
+        tokio::spawn(InlineTask::new(running).temp_step(5)); // TEMP
         connection
     }
 

@@ -26,6 +26,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{ConsumerHandle, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::{CodecError, FrameCodec};
+use bellwether_shard::inline_task::InlineTask;
 use bellwether_shard::publish::{Dispatcher, Publisher};
 use bellwether_shard::shard::input::{Closing, ConsumerSettle, PublishOrigin, ShardInput};
 use bellwether_shard::telemetry::memory::Pool;
@@ -176,7 +177,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Arc::clone(&inbox),
             greeted.heartbeat(),
         );
-        let writer = tokio::spawn(writer.run());
+        let writer = tokio::spawn(InlineTask::new(writer.run()).temp_step(5)); // TEMP
         let session = Session::new(read, greeted, service, Arc::clone(&outbox), inbox);
         session.run(shutdown).await;
         // Give the writer a bounded time to flush what is queued.
