@@ -15,6 +15,7 @@ pub(crate) mod format_compatibility;
 mod frontends;
 pub(crate) mod initialize;
 mod joining;
+mod journal_wakeups;
 pub(crate) mod liveness;
 mod membership;
 mod process;

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 
 use super::background_tasks::{become_ready, broadcast_session_state, update_avoidance};
 use super::cluster::Cluster;
+use super::journal_wakeups::JournalWakeups;
 use super::process::Process;
 use super::relay::ShardRelay;
 use super::reload::{self, ReloadTargets};
@@ -132,13 +133,14 @@ fn start_journal(
     shards: &Shards,
     wakes: &[Arc<Notify>],
 ) -> Result<(Vec<bellwether_journal::Logs>, JournalThread), BrokerError> {
-    let wakes = wakes.to_vec();
+    let wakeups = JournalWakeups::start(wakes)
+        .map_err(|error| BrokerError::Io { what: "the journal's pipe cannot be opened", error })?;
     let owners = shards.clone();
     journal
         .start(
             shards.count(),
             move |queue| owners.index_of(queue),
-            move |shard| wakes[shard].notify_one(),
+            move |shard| wakeups.wake(shard),
         )
         .map_err(|error| BrokerError::Io { what: "the journal thread cannot be started", error })
 }
