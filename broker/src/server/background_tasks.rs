@@ -13,6 +13,7 @@ use bellwether_journal::disk::Disk;
 use bellwether_journal::{JournalMetrics, JournalTuner, SYNC_BUCKETS_US};
 use bellwether_protocol::client::{QuotaKind, SetAsideFile};
 use bellwether_protocol::ids::BrokerIncarnation;
+use bellwether_shard::beat;
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::set_aside;
@@ -32,7 +33,7 @@ const SET_ASIDE_INTERVAL: Duration = Duration::from_secs(1);
 const SET_ASIDE_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// How often the result of `/readyz/clients` is updated.
-const AVOIDANCE_INTERVAL: Duration = Duration::from_millis(250);
+const AVOIDANCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often a newly started broker checks whether its replicas are in sync.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -105,7 +106,7 @@ async fn catch_up(catalog: &Catalog, shards: &Shards, lag_limit: Duration) {
 pub(super) async fn update_avoidance(catalog: Catalog, health: Arc<Health>) {
     loop {
         health.set_avoidance(catalog.reason_to_avoid_me());
-        tokio::time::sleep(AVOIDANCE_INTERVAL).await;
+        beat::sleep(AVOIDANCE_INTERVAL).await;
     }
 }
 
@@ -212,7 +213,7 @@ pub(super) async fn update_journal_metrics(
 pub(super) async fn reclaim_scarce_space(journal: JournalTuner, metrics: Arc<Metrics>) {
     let memory = &metrics.memory;
     loop {
-        tokio::time::sleep(JOURNAL_METRICS_INTERVAL).await;
+        beat::sleep(JOURNAL_METRICS_INTERVAL).await;
         journal.reclaim_if_scarce();
         let indexes = memory.held(Pool::Queues).get();
         if memory.limit_of(Pool::Queues).is_some_and(|pool| indexes > pool / 4) {
@@ -254,7 +255,7 @@ pub(super) async fn track_set_aside_files(
                 delay = SET_ASIDE_RETRY_DELAY;
             }
         }
-        tokio::time::sleep(delay).await;
+        beat::sleep(delay).await;
     }
 }
 

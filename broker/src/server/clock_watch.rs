@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bellwether_cluster::metadata::Catalog;
 use bellwether_protocol::ids::BrokerId;
+use bellwether_shard::beat;
 use bellwether_shard::cluster_time::{ClusterTime, Timeline};
 use bellwether_shard::telemetry::metrics::Metrics;
 use tracing::{info, warn};
@@ -34,7 +35,7 @@ pub(super) async fn watch(time: Arc<ClusterTime>, catalog: Catalog, metrics: Arc
         condition.export(&metrics);
         reported = condition;
         tokio::select! {
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = beat::sleep(INTERVAL) => {}
             // New leaders wait for the first cluster time.
             Ok(()) = changes.changed(), if is_loading => {}
         }

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_shard::beat;
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::telemetry::health::{Health, HealthIssue};
@@ -33,7 +34,7 @@ pub(crate) async fn monitor(
             if ping_or_report(&shards, &health).await {
                 beats.send_modify(|beats| *beats += 1);
             }
-            tokio::time::sleep(PING_INTERVAL).await;
+            beat::sleep(PING_INTERVAL).await;
         }
     };
     tokio::select! {

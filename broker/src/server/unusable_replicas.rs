@@ -9,6 +9,7 @@ use bellwether_cluster::metadata::Catalog;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::UNUSABLE_REPLICAS_MAX;
 use bellwether_protocol::ids::QueueId;
+use bellwether_shard::beat;
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::ShardInput;
 use tokio::sync::{oneshot, watch};
@@ -16,12 +17,12 @@ use tokio::sync::{oneshot, watch};
 use super::announce::Condition;
 
 /// Bounds both the wait of a stopped queue's clients and the rate of coordinator writes.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keeps this broker's condition current, until the future is dropped or a shard has ended.
 pub(super) async fn report(shards: Shards, catalog: Catalog, condition: watch::Sender<Condition>) {
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        beat::sleep(POLL_INTERVAL).await;
         let Some(found) = list(&shards).await else { return };
         // A live leader rebuilds the replica, so its queue has not stopped.
         let leaderless = found.into_iter().filter(|(queue, _)| !catalog.has_live_leader(*queue));

@@ -25,6 +25,14 @@ use super::outbox::Outbox;
 /// Milliseconds between probes. A fixed interval could stay in phase with a CPU quota's period.
 const INTERVAL_MS: std::ops::Range<u64> = 30..130;
 
+/// The same while the broker is quiet. Its peers count a stall after 500 ms without data.
+const QUIET_INTERVAL_MS: std::ops::Range<u64> = 130..230;
+
+/// A broker is quiet once it has not synced, and no peer's delay has exceeded [`QUIET_DELAY_MAX`],
+/// for this long.
+const QUIET_AFTER: Duration = Duration::from_secs(2);
+const QUIET_DELAY_MAX: Duration = Duration::from_millis(10);
+
 /// Fills more than one packet, even a jumbo frame.
 static PADDING: [u8; 10 * 1024] = [0; 10 * 1024];
 
@@ -56,6 +64,26 @@ struct State {
     has_heard_peer: bool,
     /// The longest sync that a peer has reported since the last verdict.
     longest_sync_us: u32,
+    rounds: Rounds,
+}
+
+/// When the peers are probed: all at once, which wakes the broker only once.
+#[derive(Default)]
+struct Rounds {
+    next: Option<Instant>,
+    /// When the broker last was not quiet.
+    active_at: Option<Instant>,
+}
+
+impl Rounds {
+    fn next_after(&mut self, now: Instant) -> Instant {
+        self.next.take_if(|next| *next <= now);
+        let is_quiet = self.active_at.is_none_or(|at| now >= at + QUIET_AFTER);
+        let interval_ms = if is_quiet { QUIET_INTERVAL_MS } else { INTERVAL_MS };
+        *self
+            .next
+            .get_or_insert_with(|| now + Duration::from_millis(rand::random_range(interval_ms)))
+    }
 }
 
 /// What the probes say about this broker.
@@ -76,7 +104,9 @@ impl Probes {
 
     /// Sets the sync duration that this broker reports to its peers.
     pub fn set_sync_duration(&self, took: Duration) {
-        self.state().own_sync_us = micros(took);
+        let mut state = self.state();
+        state.own_sync_us = micros(took);
+        state.rounds.active_at = Some(Instant::now());
     }
 
     /// Whether any peer has been heard since the last call.
@@ -85,7 +115,7 @@ impl Probes {
     }
 
     /// Updates and returns the verdict. Call it about ten times per second.
-    pub fn judge(&self, limits: SlownessLimits, disk: DiskWaits) -> Verdict {
+    pub fn judge(&self, limits: SlownessLimits, disk: DiskWaits, state_changes: u64) -> Verdict {
         let state = &mut *self.state();
         let now = Instant::now();
         state.stalls.poll(now, limits.threshold, disk);
@@ -93,6 +123,7 @@ impl Probes {
             peers: state.peers.len(),
             other_is_slow: state.other_is_slow,
             stall_cause: state.stalls.cause(now),
+            state_changes,
         };
         state.judge.poll(now, limits, circumstances);
         let longest_us = std::mem::take(&mut state.longest_sync_us).max(state.own_sync_us);
@@ -146,6 +177,7 @@ impl Probes {
     pub(super) async fn keep_probing(&self, peer: BrokerIncarnation, outbox: &Outbox) {
         let mut padding_due = Instant::now() + FIRST_PADDING_AFTER;
         let mut floors_due = Instant::now();
+        self.state().rounds.active_at = Some(Instant::now());
         loop {
             // A closed outbox ends the connection's writer, and the connection with it.
             if let Some(probe) = self.probe(peer) {
@@ -164,7 +196,9 @@ impl Probes {
                     floors_due = Instant::now() + REPORT_INTERVAL;
                 }
             }
-            tokio::time::sleep(Duration::from_millis(rand::random_range(INTERVAL_MS))).await;
+            let now = tokio::time::Instant::now().into_std();
+            let next_round = self.state().rounds.next_after(now);
+            tokio::time::sleep_until(next_round.into()).await;
         }
     }
 
@@ -226,6 +260,9 @@ impl Probes {
         let delay = PeerDelay { round_trip_us: micros(round_trip), sync_us };
         state.observer.record(now, peer.broker, delay);
         state.stalls.record_reply(peer);
+        if round_trip + Duration::from_micros(sync_us.into()) > QUIET_DELAY_MAX {
+            state.rounds.active_at = Some(now);
+        }
     }
 
     /// Forgets the measurements of a connection that has ended.
@@ -254,4 +291,21 @@ impl Probes {
 
 fn micros(time: Duration) -> u32 {
     u32::try_from(time.as_micros()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_share_a_round_and_a_quiet_broker_has_fewer() {
+        let began = Instant::now();
+        let mut rounds = Rounds { next: None, active_at: Some(began) };
+        let first = rounds.next_after(began);
+        assert!(INTERVAL_MS.contains(&((first - began).as_millis() as u64)));
+        assert_eq!(rounds.next_after(began + Duration::from_millis(1)), first);
+        let quiet_at = began + QUIET_AFTER;
+        let interval = rounds.next_after(quiet_at) - quiet_at;
+        assert!(QUIET_INTERVAL_MS.contains(&(interval.as_millis() as u64)));
+    }
 }

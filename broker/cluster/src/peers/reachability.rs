@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_replication::UNREACHABLE_REPORT_INTERVAL;
+use bellwether_shard::beat;
 use bellwether_shard::shard::input::{PeerEvent, Side};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -141,7 +142,7 @@ impl Peers {
 
 /// Reports unreachable brokers and late lease grants to the shards until this broker stops.
 pub(super) async fn monitor(shared: Arc<Shared>) {
-    let next_check = || shared.shutdown.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL));
+    let next_check = || shared.shutdown.run_until_cancelled(beat::sleep(CHECK_INTERVAL));
     let mut slow_stalls = SlowStalls::default();
     let mut late_grants = LateGrants::default();
     while next_check().await.is_some() {
@@ -165,6 +166,9 @@ pub(super) async fn monitor(shared: Arc<Shared>) {
 
 /// Whether the lease grant of each connected follower is valid now.
 fn lease_grants(shared: &Shared) -> BTreeMap<BrokerId, bool> {
+    if !*shared.has_had_follower.borrow() {
+        return BTreeMap::new();
+    }
     let now = Instant::now();
     let connections = shared.connections.read();
     let accepted = connections.values().filter(|connection| connection.side == Side::Accepted);

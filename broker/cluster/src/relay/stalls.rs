@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use bellwether_shard::beat;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Relay;
@@ -27,7 +28,7 @@ impl Relay {
     pub async fn watch_for_stalls(self) {
         loop {
             self.inner.stalls.lock().tick(Instant::now());
-            tokio::time::sleep(TICK).await;
+            beat::sleep(TICK).await;
         }
     }
 

@@ -12,6 +12,7 @@ use bellwether_protocol::client::stats::{LimitUse, ReportRequest, StatsRequest, 
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::{UserName, VirtualHost};
+use bellwether_shard::beat;
 use bellwether_shard::shard::statistics::StatisticsQuery;
 use bellwether_shard::telemetry::metrics::limits::HostBytes;
 use futures::future::join_all;
@@ -46,7 +47,7 @@ impl Statistics {
         let enforcing = async {
             loop {
                 self.enforce_bytes().await;
-                sleep(BYTES_INTERVAL).await;
+                beat::sleep(BYTES_INTERVAL).await;
             }
         };
         let reporting = async {

@@ -331,6 +331,26 @@ impl Replica {
         healthy < leading.min_isr || is_stuck || self.lacks_second_rack(now)
     }
 
+    /// Whether this leader is at rest until a dead ISR member returns: nothing is uncommitted, the
+    /// ISR is too small to do without that member, and no other follower could replace it.
+    #[must_use]
+    pub fn only_awaits_dead_followers(&self) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        let is_at_rest = |follower: &FollowerProgress| {
+            let is_gone = follower.dead && !follower.subscribed;
+            let is_caught_up = follower.subscribed && follower.durable >= Some(self.log.end);
+            leading.committed_isr.contains(&follower.member) && (is_gone || is_caught_up)
+        };
+        leading.committed_isr.len() <= leading.min_isr
+            && self.connected
+            && leading.serves()
+            && self.log.high_watermark == self.log.end
+            && !leading.rejoins.is_waiting()
+            && self.deferred_subscriptions.is_empty()
+            && self.comparison.is_none()
+            && leading.followers.iter().all(is_at_rest)
+    }
+
     /// The health of each follower.
     #[must_use]
     pub fn members(&self, now: Instant) -> Vec<MemberHealth> {

@@ -13,6 +13,8 @@ use bellwether_cluster::relay::Relay;
 use bellwether_cluster::stats::{ClientCounts, Registry};
 use bellwether_protocol::ids::{BrokerIncarnation, QueueId};
 use bellwether_protocol::names::VirtualHost;
+use bellwether_routing::freshness::{GAP, HOLD_MAX};
+use bellwether_shard::beat;
 use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use bellwether_shard::retry_floors::RetryFloors;
@@ -21,6 +23,7 @@ use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_shard::telemetry::traces::Traces;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -32,7 +35,7 @@ use super::topology::{Client, Topology};
 
 /// How often the broker checks whether it is isolated.
 const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Consecutive checks that must find it isolated. A broker that was paused reconnects sooner.
+/// Consecutive checks that must find it isolated.
 const ISOLATED_CHECKS: u32 = 4;
 /// How long a new connection waits for the catalog to load or catch up.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
@@ -124,18 +127,26 @@ impl Service {
 
     /// Closes and refuses connections while this broker reaches neither the coordinator nor most
     /// brokers, is partitioned from all of two or more peers and leads no queue, or is left behind,
-    /// so that clients move to another broker. A cluster's only broker goes on serving.
+    /// so that clients move to another broker. A cluster's only broker goes on serving, and one that
+    /// wakes from a stall first gets the time of its hold to reconnect.
     pub async fn watch_isolation(
         self: Arc<Self>,
         has_peers: impl Fn() -> bool,
         partitioned: impl Fn() -> Vec<BrokerIncarnation>,
     ) {
         let mut isolated_checks = 0;
+        let mut checked_at = Instant::now();
+        let mut waking_until = checked_at;
         loop {
-            let interval = tokio::time::sleep(ISOLATION_CHECK_INTERVAL);
+            let interval = beat::sleep(ISOLATION_CHECK_INTERVAL);
             if self.shutdown.run_until_cancelled(interval).await.is_none() {
                 return;
             }
+            let now = Instant::now();
+            if now >= checked_at + GAP {
+                waking_until = now + HOLD_MAX;
+            }
+            checked_at = now;
             let is_current = self.catalog.is_current();
             let live = self.catalog.live_brokers().len();
             // Without the coordinator, a peer that is still listed may have died.
@@ -143,7 +154,8 @@ impl Service {
             let has_several_peers = live > 2;
             let reaches_no_peer = partitioned.len() + 1 >= live;
             // A queue that is still led here may confirm alone, and no other broker can serve it.
-            let is_stranded = self.catalog.is_left_behind()
+            let is_left_behind = self.catalog.is_left_behind();
+            let is_stranded = is_left_behind
                 || has_several_peers && reaches_no_peer && !self.catalog.leads_any_queue();
             self.partitioned.store(Arc::new(partitioned));
             // Up to three brokers, a connection in either direction makes a majority.
@@ -153,7 +165,8 @@ impl Service {
             isolated_checks =
                 if is_isolated { ISOLATED_CHECKS.min(isolated_checks + 1) } else { 0 };
             let mut closing = self.closing_token();
-            let must_close = is_stranded || isolated_checks == ISOLATED_CHECKS;
+            let is_cut_off = is_stranded || isolated_checks == ISOLATED_CHECKS;
+            let must_close = is_left_behind || is_cut_off && now >= waking_until;
             if must_close && !closing.is_cancelled() {
                 warn!("this broker is cut off from its cluster; closing its client connections");
                 closing.cancel();

@@ -9,6 +9,7 @@ use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::stats::LinkDirectory;
 use bellwether_protocol::client::stats::LinkStats;
 use bellwether_protocol::ids::BrokerId;
+use bellwether_shard::beat;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{sleep, timeout};
@@ -65,6 +66,7 @@ impl Supervisor {
     async fn keep_reconciling(self: Arc<Self>, context: Context) {
         let context = Arc::new(context);
         let catalog = context.declarations.catalog();
+        let mut changes = catalog.changes();
         let mut planner = Planner::default();
         let mut sampled_at = Instant::now();
         loop {
@@ -78,6 +80,13 @@ impl Supervisor {
             }
             let pause = began.elapsed() * SCAN_PAUSE_FACTOR;
             sleep(pause.clamp(TICK, SAMPLE_INTERVAL)).await;
+            let runs_links = !self.state().runners.is_empty();
+            if !runs_links {
+                tokio::select! {
+                    Ok(()) = changes.changed() => {}
+                    () = beat::sleep(SAMPLE_INTERVAL) => {}
+                }
+            }
         }
     }
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::SessionLimits;
 use bellwether_protocol::ids::BrokerId;
+use bellwether_shard::beat;
 use bellwether_shard::telemetry::memory::Pool;
-use tokio::time::sleep;
 
 use super::hub::Hub;
 use super::{Hubs, lagging, limits, offline, quota, steward};
@@ -59,7 +59,7 @@ pub(super) async fn run(hubs: Arc<Hubs>) {
         }
         last_conditions = conditions;
         last_hints = hints;
-        sleep(INTERVAL).await;
+        beat::sleep(INTERVAL).await;
     }
 }
 

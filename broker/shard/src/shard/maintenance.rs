@@ -36,12 +36,14 @@ const REVIEWED_PRODUCERS_MAX: usize = 20_000;
 impl Shard {
     pub(super) fn tick(&mut self, paused: bool) {
         let watches = self.ticks.is_multiple_of(LAG_CHECK_TICKS);
+        let is_review_due =
+            self.indexes_counted.is_none_or(|at| self.context.now >= at + INDEX_COUNT_INTERVAL);
         self.ticks += 1;
         if paused {
             self.for_each_queue(|queue, ctx| queue.step(ctx, Event::Paused));
         }
         let mut delivery_start = None;
-        for id in self.timers.ticking(watches) {
+        for id in self.timers.ticking(watches, is_review_due) {
             self.with_queue(id, |queue, ctx| {
                 let start = queue.log().current_term().map(|term| term.deliver_from());
                 let start = start.filter(|start| *start > ctx.now);
@@ -61,7 +63,7 @@ impl Shard {
             self.move_leaderships();
             self.record_commits();
         }
-        if self.indexes_counted.is_none_or(|at| self.context.now >= at + INDEX_COUNT_INTERVAL) {
+        if is_review_due {
             self.indexes_counted = Some(self.context.now);
             self.review_index_memory();
             self.poll_disk_space();
@@ -73,6 +75,12 @@ impl Shard {
         self.context.log_bursts.log_suppressed(self.context.now);
         self.context.removals.tick(self.context.now);
         self.checkpoint_long_logs();
+    }
+
+    /// Makes the next tick the last of its round. An idle shard has only that one, which moves
+    /// leaderships and records commits.
+    pub(super) fn count_skipped_ticks(&mut self) {
+        self.ticks = (self.ticks + 1).next_multiple_of(LEADER_MOVE_TICKS) - 1;
     }
 
     /// Bounds the replay at a restart. The journal reports a skipped log again as it grows.
@@ -138,6 +146,14 @@ impl Shard {
         for id in self.timers.misplaced() {
             if moves == 0 {
                 return;
+            }
+            // A turn for a queue costs many times as much as this check.
+            let must_stay = self.queues.get(&id).is_some_and(|queue| {
+                queue.log().replica().is_non_preferred_leader()
+                    && !queue.may_move_leadership(self.context.now)
+            });
+            if must_stay {
+                continue;
             }
             self.with_queue(id, |queue, ctx| {
                 if queue.may_move_leadership(ctx.now) {

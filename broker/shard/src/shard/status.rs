@@ -17,15 +17,15 @@ impl Shard {
     /// Records commit positions, longest-waiting queue first, so that none starves.
     pub(super) fn record_commits(&mut self) {
         let ctx = &self.context;
-        let mut due: Vec<_> = self
+        let due: Vec<_> = self
             .timers
             .unrecorded_commits()
             .filter_map(|id| self.queues.get(&id))
             .filter(|queue| queue.log().should_record_commit(ctx))
-            .map(|queue| (queue.log().commit_recorded_at(), queue.log().id()))
+            .map(|queue| queue.log().id())
+            .take(COMMIT_RECORDS_MAX)
             .collect();
-        due.sort_unstable();
-        for (_, id) in due.into_iter().take(COMMIT_RECORDS_MAX) {
+        for id in due {
             self.with_log(id, |log, ctx| Some(log.record_commit(ctx)));
         }
     }

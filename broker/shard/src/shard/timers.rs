@@ -7,6 +7,7 @@ use std::ops::Bound;
 use std::time::Instant;
 
 use bellwether_protocol::ids::QueueId;
+use rustc_hash::FxHashMap;
 
 use super::queue::LocalQueue;
 use super::turn::QueueSet;
@@ -26,6 +27,9 @@ pub(super) struct Timers {
     /// Queues led here with a lagging or absent follower. Under load that is every queue, and it
     /// matters only if it persists. Also unverified replicas that wait for another member.
     lag_checks: QueueSet,
+    /// Queues led here that can only wait for a dead follower to return. They are checked once a
+    /// second instead, because an outage can leave thousands in that state.
+    outages: QueueSet,
     /// Queues led here whose preferred leader is another broker.
     misplaced: BTreeSet<QueueId>,
     /// The misplaced queue that was checked last.
@@ -35,8 +39,10 @@ pub(super) struct Timers {
     deadline: BTreeMap<QueueId, Instant>,
     by_deadline: BTreeSet<(Instant, QueueId)>,
     /// Queues led with an incomplete ISR that have committed beyond the position recorded in the
-    /// coordinator.
-    unrecorded_commits: QueueSet,
+    /// coordinator, with the time of their last record. `by_last_record` holds the same entries in
+    /// time order.
+    unrecorded_commits: FxHashMap<QueueId, Option<Instant>>,
+    by_last_record: BTreeSet<(Option<Instant>, QueueId)>,
     /// Queues whose ISR names this broker although its replica cannot lead.
     unusable: QueueSet,
 }
@@ -46,12 +52,15 @@ impl Timers {
     pub fn update(&mut self, queue: &LocalQueue) {
         let id = queue.log().id();
         set_membership(&mut self.ticking, id, queue.wants_ticks());
-        set_membership(&mut self.lag_checks, id, queue.log().replica().wants_slow_ticks());
-        set_membership(
-            &mut self.unrecorded_commits,
-            id,
-            queue.log().replica().should_record_committed(),
-        );
+        let replica = queue.log().replica();
+        let wants_checks = replica.wants_slow_ticks();
+        let can_only_wait = wants_checks && replica.only_awaits_dead_followers();
+        set_membership(&mut self.lag_checks, id, wants_checks && !can_only_wait);
+        set_membership(&mut self.outages, id, can_only_wait);
+        match replica.should_record_committed() {
+            true => self.add_unrecorded_commit(id, queue.log().commit_recorded_at()),
+            false => self.remove_unrecorded_commit(id),
+        }
         set_membership(&mut self.unusable, id, queue.log().is_unusable_isr_member());
         self.deadline(
             id,
@@ -68,9 +77,26 @@ impl Timers {
         self.ticking.swap_remove(&id);
         self.lag_checks.swap_remove(&id);
         self.misplaced.remove(&id);
-        self.unrecorded_commits.swap_remove(&id);
+        self.outages.swap_remove(&id);
+        self.remove_unrecorded_commit(id);
         self.unusable.swap_remove(&id);
         self.deadline(id, None);
+    }
+
+    fn add_unrecorded_commit(&mut self, id: QueueId, recorded_at: Option<Instant>) {
+        if self.unrecorded_commits.get(&id) != Some(&recorded_at) {
+            self.remove_unrecorded_commit(id);
+            self.unrecorded_commits.insert(id, recorded_at);
+            self.by_last_record.insert((recorded_at, id));
+        }
+    }
+
+    fn remove_unrecorded_commit(&mut self, id: QueueId) {
+        if !self.unrecorded_commits.is_empty()
+            && let Some(recorded_at) = self.unrecorded_commits.remove(&id)
+        {
+            self.by_last_record.remove(&(recorded_at, id));
+        }
     }
 
     fn deadline(&mut self, id: QueueId, at: Option<Instant>) {
@@ -92,23 +118,28 @@ impl Timers {
     }
 
     /// The queues that need a tick. With `watching`, also those that need a follower lag check.
-    pub fn ticking(&self, watching: bool) -> Vec<QueueId> {
-        let also = self.lag_checks.difference(&self.ticking).filter(|_| watching);
-        self.ticking.iter().chain(also).copied().collect()
+    /// With `reviewing`, also those that wait for a dead follower.
+    pub fn ticking(&self, watching: bool, reviewing: bool) -> Vec<QueueId> {
+        let mut queues = Vec::from_iter(self.ticking.iter().copied());
+        if watching {
+            queues.extend(self.lag_checks.difference(&self.ticking));
+        }
+        if reviewing {
+            queues.extend(self.outages.difference(&self.ticking));
+        }
+        queues
     }
 
-    /// Whether no queue has time-driven work before `until`.
+    /// Whether no queue has time-driven work before `until`, except for what an idle tick covers.
     pub fn is_idle(&self, until: Instant) -> bool {
         self.ticking.is_empty()
             && self.lag_checks.is_empty()
-            && self.misplaced.is_empty()
-            && self.unrecorded_commits.is_empty()
             && self.by_deadline.first().is_none_or(|(at, _)| *at >= until)
     }
 
-    /// The queues that should record their commit position in the coordinator.
+    /// The queues that should record their commit position in the coordinator, longest-waiting first.
     pub fn unrecorded_commits(&self) -> impl Iterator<Item = QueueId> + '_ {
-        self.unrecorded_commits.iter().copied()
+        self.by_last_record.iter().map(|(_, id)| *id)
     }
 
     /// The queues whose ISR names this broker although its replica cannot lead.
@@ -150,6 +181,21 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
+
+    #[test]
+    fn unrecorded_commits_are_listed_by_their_last_record_and_keep_no_shard_busy() {
+        let [recent, old, never] = [1, 2, 3].map(|number| QueueId(uuid::Uuid::from_u128(number)));
+        let now = Instant::now();
+        let mut timers = Timers::default();
+        timers.add_unrecorded_commit(recent, None);
+        timers.add_unrecorded_commit(old, Some(now));
+        timers.add_unrecorded_commit(never, None);
+        timers.add_unrecorded_commit(recent, Some(now + std::time::Duration::from_secs(1)));
+        assert_eq!(Vec::from_iter(timers.unrecorded_commits()), [never, old, recent]);
+        assert!(timers.is_idle(now));
+        timers.remove(old);
+        assert_eq!(Vec::from_iter(timers.unrecorded_commits()), [never, recent]);
+    }
 
     /// Every queue gets checked, however many there are and whichever are added or removed.
     #[test]

@@ -13,15 +13,23 @@ use tikv_jemalloc_ctl::{Access, AsName, epoch, opt, stats};
 /// Above this share of the memory limit, freed pages return to the system immediately.
 const RESIDENT_PERCENT_MAX: u64 = 60;
 
+/// While the counted memory stays the same, only one poll in this many reads the resident memory.
+const IDLE_POLLS_PER_READ: u32 = 5;
+
 /// Tells the allocator whether to keep freed pages.
 #[derive(Default)]
 pub(super) struct Regulator {
     is_near_limit: bool,
     has_warned: bool,
+    idle_polls: u32,
 }
 
 impl Regulator {
-    pub fn poll(&mut self, limit: Option<u64>) {
+    pub fn poll(&mut self, limit: Option<u64>, is_idle: bool) {
+        self.idle_polls = if is_idle { (self.idle_polls + 1) % IDLE_POLLS_PER_READ } else { 0 };
+        if self.idle_polls > 0 {
+            return;
+        }
         if let Some(Err(error)) = limit.map(|limit| self.update(limit))
             && !std::mem::replace(&mut self.has_warned, true)
         {

@@ -11,12 +11,16 @@ use tracing::{info, warn};
 
 use super::Pool;
 use super::stalled::SAMPLE_INTERVAL;
+use crate::beat;
 use crate::telemetry::log_rate_limit::SharedLogRateLimiter;
 use crate::telemetry::metrics::Metrics;
 
 /// Between polls, producers may still use the credit that they were granted, which bounds the
 /// overshoot.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The interval while the memory in use stays the same.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reading the allocator's total visits all its arenas.
 const ALLOCATOR_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,17 +34,8 @@ pub struct Sources {
 /// Runs the monitor until `stop`.
 pub async fn watch(sources: Sources, stop: CancellationToken) {
     let evictions = SharedLogRateLimiter::default();
-    #[cfg(all(feature = "jemalloc", target_os = "linux"))]
-    let mut allocator = super::allocator::Regulator::default();
-    let runtime = tokio::runtime::Handle::current().metrics();
-    let poll = || {
-        sources.metrics.tasks.set(runtime.num_alive_tasks() as u64);
-        sources.poll();
-        #[cfg(all(feature = "jemalloc", target_os = "linux"))]
-        allocator.poll(sources.metrics.memory.total_limit());
-    };
     tokio::select! {
-        () = every(POLL_INTERVAL, poll) => {}
+        () = keep_polling(&sources) => {}
         () = every(SAMPLE_INTERVAL, || sources.check_clients(&evictions)) => {}
         () = every(ALLOCATOR_INTERVAL, || sources.sample_allocator()) => {}
         () = sources.metrics.memory.grant_permits() => {}
@@ -48,10 +43,30 @@ pub async fn watch(sources: Sources, stop: CancellationToken) {
     }
 }
 
+async fn keep_polling(sources: &Sources) {
+    #[cfg(all(feature = "jemalloc", target_os = "linux"))]
+    let mut allocator = super::allocator::Regulator::default();
+    let runtime = tokio::runtime::Handle::current().metrics();
+    let memory = &sources.metrics.memory;
+    let mut last_total = None;
+    let mut interval = POLL_INTERVAL;
+    loop {
+        sources.metrics.tasks.set(runtime.num_alive_tasks() as u64);
+        sources.poll(interval);
+        let total = memory.total();
+        let is_steady = last_total.replace(total) == Some(total);
+        let is_idle = is_steady && !memory.is_above_limit() && !memory.has_alarm_with_overdraft();
+        #[cfg(all(feature = "jemalloc", target_os = "linux"))]
+        allocator.poll(memory.total_limit(), is_idle);
+        interval = if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL };
+        beat::sleep(interval).await;
+    }
+}
+
 async fn every(interval: Duration, mut work: impl FnMut()) {
     loop {
         work();
-        tokio::time::sleep(interval).await;
+        beat::sleep(interval).await;
     }
 }
 
@@ -93,14 +108,14 @@ impl Sources {
         }
     }
 
-    fn poll(&self) {
+    fn poll(&self, elapsed: Duration) {
         self.metrics.stream_cursors_max.set(self.metrics.memory.cursors_max().unwrap_or(0));
         let Sources { metrics, journal } = self;
         let memory = &metrics.memory;
         memory.held(Pool::Cache).set(journal.cache_bytes.load(Relaxed));
         memory.held(Pool::Journal).set(journal.waiting_bytes.load(Relaxed));
         memory.held(Pool::Publishes).set(metrics.publish_bytes_in_flight.get());
-        memory.overdraft.record(POLL_INTERVAL, memory.has_alarm_with_overdraft());
+        memory.overdraft.record(elapsed, memory.has_alarm_with_overdraft());
         let Some(above) = memory.update_alarm() else { return };
         let limit = memory.total_limit().unwrap_or(u64::MAX);
         metrics.memory_above_limit.set(u64::from(above));
@@ -136,11 +151,11 @@ mod tests {
         let sources = Sources { metrics: Arc::default(), journal: Arc::default() };
         sources.metrics.memory.set_limits(PoolLimits::split(100 << 20, 1 << 20, 1 << 20));
         sources.journal.cache_bytes.store(101 << 20, Relaxed);
-        sources.poll();
+        sources.poll(POLL_INTERVAL);
         assert!(sources.metrics.memory.is_above_limit());
         assert_eq!(sources.metrics.memory_above_limit.get(), 1);
         sources.journal.cache_bytes.store(0, Relaxed);
-        sources.poll();
+        sources.poll(POLL_INTERVAL);
         assert!(!sources.metrics.memory.is_above_limit());
         assert_eq!(sources.metrics.memory_above_limit.get(), 0);
     }

@@ -74,6 +74,24 @@ fn the_leader_asks_for_ticks_exactly_while_a_member_is_behind_or_unsubscribed() 
     assert!(one.machine().has_lagging_follower());
 }
 
+/// Such a leader is ticked only once a second, which would delay an ISR change or a refusal.
+#[test]
+fn a_leader_only_awaits_a_dead_follower_if_it_cannot_remove_it_and_has_nothing_to_commit() {
+    let lose_follower = |leader: &mut Fixture| {
+        leader.handle(Event::InboundDown { peer: incarnation(2) });
+        assert!(!leader.machine().only_awaits_dead_followers(), "the follower may be alive");
+        leader.handle(Event::ProcessDead { incarnation: incarnation(2) });
+    };
+    let mut of_three = Fixture::leader_of_three();
+    lose_follower(&mut of_three);
+    assert!(!of_three.machine().only_awaits_dead_followers());
+    let mut of_two = Fixture::leader_with_isr(&[1, 2]);
+    lose_follower(&mut of_two);
+    assert!(of_two.machine().only_awaits_dead_followers());
+    of_two.appends(1);
+    assert!(!of_two.machine().only_awaits_dead_followers());
+}
+
 #[test]
 fn a_leader_of_three_is_isolated_only_when_it_has_lost_every_other_member() {
     let is_isolated = |leader: &Fixture| leader.machine().is_cut_off(leader.now());
