@@ -6,7 +6,8 @@
 //! 2. A broker holds publishes only after a *gap*: a time in which its process did not run, or
 //!    heard neither the coordinator nor a peer. Only then can it have been skipped as silent.
 //! 3. A broker is *left behind* if its session has ended while its peers go on with the
-//!    coordinator. It sends its clients away, and then no declaration waits for it.
+//!    coordinator. It sends its clients away, and then no declaration waits for it. After a gap, it
+//!    first has the time of its hold to open a new session.
 //! 4. In every other case, a broker routes by its cache.
 //!
 //! [`Freshness`] takes events and the time, and does no I/O. Its caller ticks it every [`TICK`].
@@ -57,6 +58,8 @@ pub struct Freshness {
     current_since: Option<Instant>,
     /// The last incarnation under which it has.
     identity: Option<BrokerIncarnation>,
+    /// A peer has reported this broker as unregistered during a hold, which has yet to end.
+    must_register: bool,
     /// While this broker is left behind, when a serving peer last answered.
     left_behind: Option<Instant>,
     peers: Peers,
@@ -121,6 +124,7 @@ impl Freshness {
             hold: None,
             current_since: None,
             identity: None,
+            must_register: false,
             left_behind: None,
             peers: Peers::default(),
         }
@@ -168,6 +172,7 @@ impl Freshness {
         self.peers.forget_departed(now, &self.seen.peers);
         self.detect_gap(now, has_stalled);
         self.limit_hold(now);
+        self.leave_unless_registered(now);
         self.follow_session(now, has_stalled);
         self.requests(now)
     }
@@ -196,8 +201,15 @@ impl Freshness {
         self.hold.take_if(|hold| hold.awaited.is_empty());
 
         let is_expelled = report.is_unregistered && self.seen.session == SessionState::Disconnected;
-        if report.role == BrokerRole::Serving && (is_expelled || self.left_behind.is_some()) {
+        if report.role != BrokerRole::Serving {
+            return;
+        }
+        if self.left_behind.is_some() || is_expelled && self.hold.is_none() {
             self.left_behind = Some(now);
+        } else {
+            // The peers answer a broker that wakes sooner than it can open a session. It routes
+            // nothing during the hold, so its clients can stay until then.
+            self.must_register |= is_expelled;
         }
     }
 
@@ -243,6 +255,14 @@ impl Freshness {
     /// `peer` has all that the coordinator had committed at `asked_at`.
     pub fn on_peer_caught_up(&mut self, peer: BrokerIncarnation, asked_at: Instant) {
         self.peers.on_caught_up(peer, asked_at);
+    }
+
+    /// Runs in the tick that ends a hold, so that no publish is routed in between.
+    fn leave_unless_registered(&mut self, now: Instant) {
+        self.must_register &= self.seen.session == SessionState::Disconnected;
+        if self.hold.is_none() && std::mem::take(&mut self.must_register) {
+            self.left_behind = Some(now);
+        }
     }
 
     fn detect_gap(&mut self, now: Instant, has_stalled: bool) {

@@ -81,10 +81,8 @@ impl World {
         let is_overdue = self.now > broker.watch.registered_at + NOTICE;
         if is_left_behind && !was_left_behind {
             self.outcome.left_behind += 1;
-            let can_expire =
-                matches!(self.fault.kind, Kind::Stall | Kind::Isolation | Kind::CoordinatorCut);
-            let has_lost_session = can_expire && at == self.fault.victim;
-            self.require(has_lost_session, at, "it sends its clients away, but its session lives");
+            let is_cut = self.fault.kind == Kind::CoordinatorCut && at == self.fault.victim;
+            self.require(is_cut, at, "it sends its clients away without a cut of its own");
         }
         if self.fault.kind == Kind::CoordinatorCut && is_overdue {
             self.require(

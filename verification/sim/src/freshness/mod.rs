@@ -66,6 +66,8 @@ struct Broker {
     current_at: Option<Instant>,
     /// When the coordinator expires its session. `None` once it has.
     expires_at: Option<Instant>,
+    /// While it opens a new session, when it will have registered.
+    registers_at: Option<Instant>,
     /// The declaration that it is answering, and the peers that have yet to confirm it.
     declaring: Option<(u64, Declaration, Vec<BrokerIncarnation>)>,
     watch: checker::Watch,
@@ -137,6 +139,7 @@ impl World {
             listed: listed.clone(),
             current_at: Some(now),
             expires_at: Some(now + SESSION_TIMEOUT),
+            registers_at: None,
             declaring: None,
             watch: checker::Watch::new(now),
         };

@@ -56,9 +56,14 @@ impl World {
         let reread = Duration::from_millis(self.random.between(20, 1_000));
         let broker = &mut self.brokers[at];
         if broker.expires_at.is_none() {
+            broker.current_at = None;
+            // Opening a session takes about as many round trips as reading a small tree.
+            if self.now < *broker.registers_at.get_or_insert(self.now + reread) {
+                return;
+            }
+            broker.registers_at = None;
             broker.life.incarnation.0 += 1;
             broker.expires_at = Some(self.now + SESSION_TIMEOUT);
-            broker.current_at = None;
         }
         broker.current_at.get_or_insert(self.now + reread);
         // Watch events come late.

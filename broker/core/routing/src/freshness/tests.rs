@@ -316,6 +316,33 @@ fn only_a_disconnected_broker_is_left_behind_and_only_by_a_serving_peer() {
 }
 
 #[test]
+fn woken_broker_keeps_its_clients_if_it_registers_during_the_hold() {
+    let mut broker = Broker::disconnected();
+    broker.stall();
+    for _ in 0..8 {
+        broker.gets(PEER, UNREGISTERED);
+        broker.tick();
+        assert_eq!((broker.freshness.role(), broker.routes()), (BrokerRole::Serving, false));
+    }
+    broker.seen.session = SessionState::Reading;
+    broker.run(HOLD_MAX);
+    assert_eq!((broker.freshness.role(), broker.routes()), (BrokerRole::Serving, true));
+}
+
+#[test]
+fn woken_broker_without_a_session_is_left_behind_at_the_end_of_the_hold() {
+    let mut broker = Broker::disconnected();
+    broker.stall();
+    broker.gets(PEER, UNREGISTERED);
+    let woke_at = broker.now;
+    while broker.now < woke_at + HOLD_MAX {
+        broker.tick();
+        assert!(!broker.routes());
+    }
+    assert_eq!(broker.freshness.role(), BrokerRole::LeftBehind);
+}
+
+#[test]
 fn broker_that_is_left_behind_returns_once_it_has_read_the_tree() {
     let mut broker = Broker::disconnected();
     broker.gets(PEER, UNREGISTERED);
