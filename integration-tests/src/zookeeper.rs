@@ -291,6 +291,26 @@ impl Ensemble {
         self.start_all().await
     }
 
+    /// Restarts all servers without their SASL users. They then answer every login with success,
+    /// and attach no identity.
+    pub async fn restart_without_sasl(&self) -> Result<()> {
+        self.kill_all()?;
+        for server in &self.servers {
+            std::fs::remove_file(server.folder.join(JAAS_FILE))?;
+        }
+        self.start_all().await
+    }
+
+    /// Restarts all servers with another line in their `zoo.cfg`.
+    pub async fn restart_with_setting(&self, line: &str) -> Result<()> {
+        self.kill_all()?;
+        for server in &self.servers {
+            let file = server.folder.join("zoo.cfg");
+            std::fs::write(&file, format!("{}{line}\n", std::fs::read_to_string(&file)?))?;
+        }
+        self.start_all().await
+    }
+
     /// Copies the servers' logs to `dir`, because the originals are removed with the ensemble.
     pub fn keep_logs(&self, dir: &Path) -> Result<()> {
         for (number, server) in self.servers.iter().enumerate() {

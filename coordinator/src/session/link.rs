@@ -30,6 +30,10 @@ pub(crate) trait Link: Send + Sync + fmt::Debug {
     async fn write(&self, writes: Vec<Write>) -> Result<Vec<Option<Version>>, WriteError>;
     /// Watches for changes at or below `prefix`. Idempotent.
     async fn watch(&self, prefix: Path) -> Result<(), ReadError>;
+    /// What is wrong with the server's configuration, once a request has failed because of it.
+    fn misconfiguration(&self) -> Option<&'static str> {
+        None
+    }
     /// Returns, with the reason, when the connection is lost.
     async fn lost(&self) -> String;
     /// Ends the session and waits for the server's confirmation.
@@ -59,6 +63,8 @@ pub(crate) trait Dialer: Send + Sync + fmt::Debug {
 pub(crate) enum DialError {
     /// The caller may retry.
     Unreachable(String),
+    /// The servers answer, but their configuration must be repaired. The caller may retry.
+    Unusable(String),
     /// The server reported that the session expired.
     Expired,
     AuthFailed(String),

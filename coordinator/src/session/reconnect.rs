@@ -42,6 +42,7 @@ pub(crate) async fn open(
             Err(DialError::Unreachable(reason)) => {
                 backoff.warn_unreachable(dialer.as_ref(), &reason)
             }
+            Err(DialError::Unusable(reason)) => backoff.warn_unusable(dialer.as_ref(), &reason),
             // Opening took longer than the session timeout. The next attempt opens a new session.
             Err(DialError::Expired) => backoff
                 .warn_unreachable(dialer.as_ref(), "the session expired while it was being opened"),
@@ -156,7 +157,7 @@ async fn drop_all(flushes: &mut Flushes) {
 async fn reattach(shared: &Shared) -> Option<Attached> {
     let mut backoff = Backoff::new(shared.info().timeout);
     loop {
-        let reason = match shared.dialer.dial().await {
+        let failure = match shared.dialer.dial().await {
             Ok(mut attached) => match restore_watches(shared, &mut attached).await {
                 Ok(true) => return Some(attached),
                 Ok(false) => {
@@ -169,19 +170,26 @@ async fn reattach(shared: &Shared) -> Option<Attached> {
                 }
                 Err(reason) => {
                     attached.link.disconnect();
-                    reason
+                    match attached.link.misconfiguration() {
+                        Some(cause) => DialError::Unusable(cause.to_owned()),
+                        None => DialError::Unreachable(reason),
+                    }
                 }
             },
-            Err(DialError::Expired) => return None,
-            Err(
-                DialError::Unreachable(reason)
-                | DialError::AuthFailed(reason)
-                | DialError::Invalid(reason),
-            ) => reason,
-            // Not expected: the chroot is checked only when the session opens.
-            Err(DialError::NoChroot(chroot)) => format!("there is no chroot {chroot}"),
+            Err(failure) => failure,
         };
-        backoff.warn_unreachable(shared.dialer.as_ref(), &reason);
+        let dialer = shared.dialer.as_ref();
+        match failure {
+            DialError::Expired => return None,
+            DialError::Unreachable(reason) => backoff.warn_unreachable(dialer, &reason),
+            DialError::Unusable(reason)
+            | DialError::AuthFailed(reason)
+            | DialError::Invalid(reason) => backoff.warn_unusable(dialer, &reason),
+            // Not expected: the chroot is checked only when the session opens.
+            DialError::NoChroot(chroot) => {
+                backoff.warn_unusable(dialer, &format!("there is no chroot {chroot}"));
+            }
+        }
         backoff.wait().await;
     }
 }
@@ -230,6 +238,7 @@ struct Backoff {
     next: Duration,
     longest: Duration,
     last_warned: Option<Instant>,
+    last_warned_unusable: Option<Instant>,
     since: Instant,
 }
 
@@ -240,6 +249,7 @@ impl Backoff {
             next: BACKOFF_INITIAL.min(longest),
             longest,
             last_warned: None,
+            last_warned_unusable: None,
             since: Instant::now(),
         }
     }
@@ -260,6 +270,15 @@ impl Backoff {
             self.last_warned = Some(Instant::now());
             let servers = dialer.servers();
             warn!(servers, reason, "the coordinator cannot be reached; still trying");
+        }
+    }
+
+    /// Warns at once, because such a fault does not pass by itself.
+    fn warn_unusable(&mut self, dialer: &dyn Dialer, reason: &str) {
+        if self.last_warned_unusable.is_none_or(|last| last.elapsed() >= WARN_INTERVAL) {
+            self.last_warned_unusable = Some(Instant::now());
+            let servers = dialer.servers();
+            warn!(servers, reason, "the coordinator answers, but cannot be used; still trying");
         }
     }
 }

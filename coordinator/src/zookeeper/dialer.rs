@@ -16,6 +16,7 @@ use zookeeper_client as zk;
 
 use super::acl::{AclEnforcer, Owner, acl_for};
 use super::config::host_of;
+use super::errors::NO_LOGIN_HINT;
 use super::link::{Worker, ZooKeeperLink};
 use super::{Digest, Login, ZooKeeperConfig, ZooKeeperConnector, ZooKeeperTls};
 use super::{chroot, ownership, servers, tunnel};
@@ -57,6 +58,8 @@ struct DialState {
     used: Option<SocketAddr>,
     /// Consecutive attempts in which a server timed out.
     too_slow: u32,
+    /// A server is older than 3.7, and cannot be asked for a connection's identities.
+    hides_identities: bool,
 }
 
 /// One address of a configured server.
@@ -170,12 +173,36 @@ impl ZooKeeperDialer {
             }
             Err(_) => return Err(DialError::Unreachable(format!("{server} does not answer"))),
         };
+        if let Err(error) = self.check_sasl_login(&client, &server).await {
+            worker.abandon(client);
+            return Err(error);
+        }
         let mut progress = self.progress();
         progress.too_slow = 0;
         progress.session = Some(client.session().clone());
         progress.granted = Some(client.session_timeout());
         progress.used = Some(address);
         Ok(client)
+    }
+
+    /// A server without DIGEST-MD5 answers a SASL login with success, and attaches no identity. Every
+    /// later request would then look like a fault of the ACLs.
+    async fn check_sasl_login(&self, client: &zk::Client, server: &str) -> Result<(), DialError> {
+        let uses_sasl = matches!(self.config.login(), Some(Login::Sasl(_)));
+        if !uses_sasl || self.progress().hides_identities {
+            return Ok(());
+        }
+        match tokio::time::timeout(self.connect_timeout(), client.list_auth_users()).await {
+            Ok(Ok(users)) if users.iter().any(|user| user.scheme() == "sasl") => Ok(()),
+            Ok(Ok(_)) => Err(DialError::Invalid(format!("{server}: {NO_LOGIN_HINT}"))),
+            Ok(Err(error)) => {
+                // An old server closes the connection after this answer, so the next attempt
+                // does not ask.
+                self.progress().hides_identities = matches!(error, zk::Error::Unimplemented);
+                Err(DialError::Unreachable(format!("{server}: {error}")))
+            }
+            Err(_) => Err(DialError::Unreachable(format!("{server} does not answer"))),
+        }
     }
 
     /// Enters the chroot, after preparing it if this is the session's `first` connection.
@@ -231,19 +258,28 @@ impl ZooKeeperDialer {
     /// The error of an attempt in which every server failed. A fault that all servers share, such
     /// as a wrong CA, is final at start-up. A running broker waits for it to be repaired.
     fn all_failed(&self, failures: Vec<DialError>) -> DialError {
-        let mut is_final = self.chroot.get().is_none();
+        let is_invalid = |failure: &DialError| matches!(failure, DialError::Invalid(_));
+        let is_final = self.chroot.get().is_none() && failures.iter().all(is_invalid);
+        let needs_repair = failures.iter().any(is_invalid);
         let mut reasons = Vec::new();
         for failure in failures {
-            is_final &= matches!(failure, DialError::Invalid(_));
             match failure {
-                DialError::Unreachable(reason) | DialError::Invalid(reason) => reasons.push(reason),
+                DialError::Unreachable(reason)
+                | DialError::Unusable(reason)
+                | DialError::Invalid(reason) => reasons.push(reason),
                 DialError::Expired | DialError::AuthFailed(_) | DialError::NoChroot(_) => {
                     return failure;
                 }
             }
         }
         let reasons = reasons.join("; ");
-        if is_final { DialError::Invalid(reasons) } else { DialError::Unreachable(reasons) }
+        if is_final {
+            DialError::Invalid(reasons)
+        } else if needs_repair {
+            DialError::Unusable(reasons)
+        } else {
+            DialError::Unreachable(reasons)
+        }
     }
 }
 

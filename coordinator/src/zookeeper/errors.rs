@@ -11,8 +11,13 @@ const ACL_DENIED_HINT: &str = "its ACL permits only other ZooKeeper logins: use 
 
 /// The advice given when the server has attached no identity to a session that logged in.
 pub(super) const NO_LOGIN_HINT: &str = "ZooKeeper ignored the login: for SASL, its servers need \
-    authProvider.sasl=org.apache.zookeeper.server.auth.SASLAuthenticationProvider and a JAAS \
-    file that lists the user";
+    authProvider.sasl=org.apache.zookeeper.server.auth.SASLAuthenticationProvider, a JAAS file \
+    that lists the user, and -Dzookeeper.fips-mode=false, without which version 3.9.6 and later \
+    turn DIGEST-MD5 off";
+
+/// The advice given when the server fails a request for a persistent watch.
+pub(super) const NO_WATCHES_HINT: &str = "ZooKeeper refuses persistent watches, as it does with \
+    WatchManagerOptimized: remove watchManagerName from its servers' configuration, and restart them";
 
 pub(super) fn read_error(error: zk::Error) -> ReadError {
     match error {

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -16,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use zookeeper_client as zk;
 
-use super::errors::{read_error, write_error};
+use super::errors::{NO_WATCHES_HINT, read_error, write_error};
 use crate::coordinator::{Document, Path, ReadError, Version, Write, WriteError};
 use crate::session::{CHANGES_MAX, Link};
 
@@ -56,6 +57,14 @@ impl Worker {
         running.await.ok()
     }
 
+    /// Keeps `client` until the worker stops. Dropped sooner, it would close its session.
+    pub(crate) fn abandon(&self, client: zk::Client) {
+        self.spawn(async move {
+            let _client = client;
+            std::future::pending().await
+        });
+    }
+
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         if let Some(runtime) = self.runtime.lock().as_ref() {
             drop(runtime.spawn(work));
@@ -85,6 +94,7 @@ pub(crate) struct ZooKeeperLink {
     watched: Mutex<HashMap<Path, mpsc::Sender<oneshot::Sender<()>>>>,
     changes: mpsc::Sender<Path>,
     cut: CancellationToken,
+    refuses_watches: AtomicBool,
 }
 
 /// Leaves out the ACL, which holds the hash of a password.
@@ -104,7 +114,8 @@ impl ZooKeeperLink {
         let states = client.state_watcher();
         let (client, watched, cut) =
             (Mutex::new(Some(client)), Mutex::default(), CancellationToken::new());
-        (Self { worker, client, states, acls, watched, changes, cut }, changed)
+        let refuses_watches = AtomicBool::new(false);
+        (Self { worker, client, states, acls, watched, changes, cut, refuses_watches }, changed)
     }
 
     fn client(&self) -> Result<zk::Client, ReadError> {
@@ -281,11 +292,20 @@ impl Link for ZooKeeperLink {
         }
         let client = self.client()?;
         let watching = client.watch(&prefix.0, zk::AddWatchMode::PersistentRecursive);
-        let watcher = self.await_response(watching).await?.map_err(read_error)?;
+        let answer = self.await_response(watching).await?;
+        // A server reports any exception of its watch manager with this code.
+        if matches!(answer, Err(zk::Error::MarshallingError)) {
+            self.refuses_watches.store(true, Ordering::Relaxed);
+        }
+        let watcher = answer.map_err(read_error)?;
         let (flush, flushes) = mpsc::channel(FLUSHES_MAX);
         self.watched.lock().insert(prefix, flush);
         self.worker.spawn(forward_changes(watcher, self.changes.clone(), flushes));
         Ok(())
+    }
+
+    fn misconfiguration(&self) -> Option<&'static str> {
+        self.refuses_watches.load(Ordering::Relaxed).then_some(NO_WATCHES_HINT)
     }
 
     async fn lost(&self) -> String {

@@ -182,6 +182,49 @@ async fn broker_that_is_left_behind_sends_its_clients_away_until_it_has_register
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn woken_broker_keeps_its_clients_while_it_opens_a_new_session() -> Result<()> {
+    let mut cluster = start_with_sessions_of(2).await?;
+    let (leader, stalled) = declare(&mut cluster, QUEUE).await?;
+    let mut service = connect(&mut cluster, leader).await?;
+    service.declare_exchange("events", "direct").await?;
+    let mut publisher = connect(&mut cluster, stalled).await?;
+    publish(&mut publisher, "events", "paid", "unroutable").await?;
+
+    cluster.broker(stalled).pause()?;
+    let driver = bellwether_client::Client::connect([cluster.broker(leader).address()]).await?;
+    eventually("the session has expired", TIMEOUT, async || {
+        ensure!(driver.cluster_status().await?.brokers.len() == 2, "it is registered");
+        Ok(())
+    })
+    .await?;
+    service.bind("events", QUEUE, "paid").await?;
+    cluster.broker(stalled).resume()?;
+    publish(&mut publisher, "events", "paid", "routed").await?;
+    assert_eq!(get(&mut publisher, QUEUE).await?.as_deref(), Some("routed"));
+    assert!(!cluster.broker(stalled).logged()?.contains("closing its client connections"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn zookeeper_without_persistent_watches_is_named_and_counts_as_an_outage() -> Result<()> {
+    let mut setup = Setup { shared_zookeeper: false, ..setup() };
+    setup.options.session_timeout = Duration::from_secs(20);
+    let mut cluster = Cluster::start_with(setup).await?;
+    declare(&mut cluster, QUEUE).await?;
+    let mut publisher = connect(&mut cluster, 1).await?;
+
+    let optimized = "watchManagerName=org.apache.zookeeper.server.watch.WatchManagerOptimized";
+    cluster.ensemble().restart_with_setting(optimized).await?;
+    let broker = cluster.broker(1);
+    eventually("the log names the cause", TIMEOUT, async || {
+        ensure!(broker.logged()?.contains("WatchManagerOptimized"), "it does not");
+        Ok(())
+    })
+    .await?;
+    publish(&mut publisher, "", QUEUE, "confirmed").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn outage_that_reaches_the_brokers_in_turn_closes_no_connection() -> Result<()> {
     let mut setup = Setup { network: true, shared_zookeeper: false, ..setup() };
     setup.options.session_timeout = Duration::from_secs(20);

@@ -125,6 +125,30 @@ async fn sasl_login_denies_access_to_other_sessions() {
     }
 }
 
+#[tokio::test]
+async fn server_that_ignores_the_sasl_login_is_named_and_ends_no_session() {
+    let ensemble = Ensemble::start(1).await.unwrap();
+    let sasl = || {
+        let digest = Digest { user: "bellwether".to_owned(), password: "right".to_owned() };
+        let servers = format!("{}/sasl", ensemble.connect_string());
+        let config = ZooKeeperConfig::new(&servers, std::time::Duration::from_secs(60)).unwrap();
+        config.with_login(Login::Sasl(digest))
+    };
+    ensemble.restart_with_sasl("bellwether", "right").await.unwrap();
+    let session = connect(sasl()).await.unwrap();
+    apply(&session, ephemeral("/mine")).await;
+    let mut events = session.watch(&[]).await.unwrap();
+
+    ensemble.restart_without_sasl().await.unwrap();
+    let text = refusal(connect(sasl()).await);
+    assert!(text.contains("ignored the login") && text.contains("fips-mode"), "{text}");
+    assert!(matches!(session.read(&path("/mine")).await, Err(ReadError::Unavailable(_))));
+
+    ensemble.restart_with_sasl("bellwether", "right").await.unwrap();
+    wait_for_event(&mut events, &SessionEvent::Connected).await;
+    assert!(read(&session, "/mine").await.is_some());
+}
+
 /// Forwards one connection, with multi-reads renumbered so that the server does not know them.
 async fn hide_multi_reads(client: TcpStream, server: String) -> std::io::Result<()> {
     const MULTI_READ: [u8; 4] = 22_i32.to_be_bytes();
