@@ -63,12 +63,12 @@
 //! The filter `bellwether_client::messaging=debug` turns on two `tracing` spans, with
 //! OpenTelemetry's messaging attributes. `send` lasts as long as a message's [`Receipt`], and
 //! `process` surrounds each call of a [`Worker`]'s handler. A failed receipt, and a handler that does
-//! not ack, set the span's status to an error.
+//! not ack, set the span's status to an error and its `error.type`.
 //!
 //! With the feature `opentelemetry` and a layer of `tracing-opentelemetry` 0.34, `send` writes its
-//! context into the header `traceparent`, unless the message has one. `process` is linked to the
-//! span that this header names, and joins its trace. Without the feature, set the header with
-//! [`Message::with_header`], and read it with [`Delivery::text_header`].
+//! context into the headers `traceparent` and `tracestate`, unless the message has a `traceparent`.
+//! `process` is linked to the span that it names, and joins its trace. Without the feature, set the
+//! header with [`Message::with_header`], and read it with [`Delivery::text_header`].
 //!
 //! # Integration tests
 //!

@@ -12,7 +12,7 @@ use tracing::{Level, Span, debug_span, span_enabled};
 #[cfg(feature = "opentelemetry")]
 pub(crate) use context::propagate;
 
-use crate::{Delivery, Message};
+use crate::{Delivery, Message, PublishError};
 
 const TARGET: &str = "bellwether_client::messaging";
 const SYSTEM: &str = "bellwether";
@@ -37,6 +37,7 @@ fn new_send(exchange: &ExchangeName, key: &RoutingKey, message: &Message) -> Spa
         otel.kind = "producer",
         otel.status_code = Empty,
         otel.status_description = Empty,
+        "error.type" = Empty,
         messaging.system = SYSTEM,
         messaging.operation.name = "send",
         "messaging.operation.type" = "send",
@@ -55,6 +56,7 @@ pub(crate) fn of_handler(queue: &QueueName, delivery: &Delivery) -> Span {
         otel.kind = "consumer",
         otel.status_code = Empty,
         otel.status_description = Empty,
+        "error.type" = Empty,
         messaging.system = SYSTEM,
         messaging.operation.name = "process",
         "messaging.operation.type" = "process",
@@ -68,16 +70,37 @@ pub(crate) fn of_handler(queue: &QueueName, delivery: &Delivery) -> Span {
     span
 }
 
-/// Sets the status of a span to an error.
-pub(crate) fn fail(span: &Span, cause: impl std::fmt::Display) {
+/// Sets the status of a span to an error. `kind` becomes its `error.type`.
+pub(crate) fn fail(span: &Span, kind: &'static str, cause: impl std::fmt::Display) {
     if !span.is_disabled() {
         span.record("otel.status_code", "ERROR");
         span.record("otel.status_description", cause.to_string());
+        span.record("error.type", kind);
     }
 }
 
+pub(crate) fn fail_send(span: &Span, error: &PublishError) {
+    let kind = match error {
+        PublishError::TooLarge { .. } => "too_large",
+        PublishError::NoSuchQueue { .. } => "no_such_queue",
+        PublishError::NoSuchExchange { .. } => "no_such_exchange",
+        PublishError::Unroutable { .. } => "unroutable",
+        PublishError::Forgotten { .. } => "forgotten",
+        PublishError::Refused { .. } => "refused",
+        PublishError::Unavailable { .. } => "unavailable",
+        PublishError::Unconfirmed { .. } => "unconfirmed",
+        PublishError::Closed { .. } => "closed",
+        PublishError::Unsettled { .. } => "unsettled",
+    };
+    fail(span, kind, error);
+}
+
 fn traceparent(headers: Option<&Bytes>) -> Option<String> {
-    match find_header(headers?, TRACEPARENT)? {
+    text_header(headers, TRACEPARENT)
+}
+
+fn text_header(headers: Option<&Bytes>, name: &str) -> Option<String> {
+    match find_header(headers?, name)? {
         HeaderValue::Text(text) => Some(text),
         _ => None,
     }

@@ -8,10 +8,13 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use bellwether_client::Verdict;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use opentelemetry::trace::{Status, TracerProvider as _};
+use opentelemetry::trace::{SpanContext, Status, TraceContextExt as _, TracerProvider as _};
+use opentelemetry::{Context, KeyValue, SpanId, TraceFlags, TraceId};
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
 use support::{brokers, client_builder, connected, consuming, producing, soon};
+use tracing::Instrument as _;
+use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 use tracing_subscriber::prelude::*;
 
 #[derive(Debug)]
@@ -35,7 +38,17 @@ async fn process_is_linked_to_its_send_and_failures_set_the_status() {
     let [broker] = brokers().await;
     let (client, mut session) = connected(&broker, client_builder()).await;
     let (producer, handle) = producing(&mut session, client.producer().to_queue("orders")).await;
-    let receipt = producer.send("apples").await.unwrap();
+    let state = "vendor=1,other=2".parse().unwrap();
+    let caller = SpanContext::new(
+        TraceId::from(7_u128),
+        SpanId::from(8_u64),
+        TraceFlags::SAMPLED,
+        true,
+        state,
+    );
+    let request = tracing::info_span!("request");
+    request.set_parent(Context::new().with_remote_span_context(caller)).unwrap();
+    let receipt = producer.send("apples").instrument(request).await.unwrap();
     let published = session.publish().await;
     session.confirm(handle, 1, 1).await;
     soon("the confirm", receipt).await.unwrap();
@@ -47,7 +60,9 @@ async fn process_is_linked_to_its_send_and_failures_set_the_status() {
     let refusal = ErrorBody::not_done(ErrorCode::NoSuchQueue, "no queue orders");
     session.fail_publish(handle, 2, 2, refusal).await;
     let error = soon("the refusal", receipt).await.unwrap_err();
-    assert_eq!(next_span("send orders").status, Status::error(error.to_string()));
+    let refused = next_span("send orders");
+    assert_eq!(refused.status, Status::error(error.to_string()));
+    assert!(refused.attributes.contains(&KeyValue::new("error.type", "no_such_queue")));
 
     let (consumer, handle) = consuming(&mut session, client.consumer("orders")).await;
     session.deliver_block(handle, 1, 0, published.messages).await;
@@ -57,4 +72,6 @@ async fn process_is_linked_to_its_send_and_failures_set_the_status() {
     assert_eq!(process.links[0].span_context.span_id(), send.span_context.span_id());
     assert_eq!(process.span_context.trace_id(), send.span_context.trace_id());
     assert_eq!(process.status, Status::error("the handler rejected the message"));
+    assert!(process.attributes.contains(&KeyValue::new("error.type", "rejected")));
+    assert_eq!(process.span_context.trace_state().header(), "vendor=1,other=2");
 }

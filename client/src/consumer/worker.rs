@@ -315,18 +315,22 @@ async fn finish_handler(
     };
     match &ending {
         Ending::Decided(Verdict::Ack) => {}
-        Ending::Decided(Verdict::Requeue) => spans::fail(&span, "the handler requeued the message"),
-        Ending::Decided(Verdict::Reject) => spans::fail(&span, "the handler rejected the message"),
+        Ending::Decided(Verdict::Requeue) => {
+            spans::fail(&span, "requeued", "the handler requeued the message")
+        }
+        Ending::Decided(Verdict::Reject) => {
+            spans::fail(&span, "rejected", "the handler rejected the message")
+        }
         Ending::Panicked(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
             delivery.set_failure_reason(format_args!("the handler panicked: {text}"));
-            spans::fail(&span, "the handler panicked");
+            spans::fail(&span, "panicked", "the handler panicked");
         }
         Ending::TimedOut(why) => {
             tracing::warn!(offset = delivery.offset(), "{why}; requeueing its message");
             delivery.set_failure_reason(why);
-            spans::fail(&span, "the handler timed out");
+            spans::fail(&span, "timed_out", "the handler timed out");
         }
     }
     (delivery, ending)

@@ -287,7 +287,8 @@ impl Producer {
         if let Some(span) = &span {
             spans::propagate(span, &mut message, bytes_max);
         }
-        let fail = |error: &PublishError| span.iter().for_each(|span| spans::fail(span, error));
+        let fail =
+            |error: &PublishError| span.iter().for_each(|span| spans::fail_send(span, error));
         let mut may_yield = true;
         loop {
             if let Some(expires) = expires {

@@ -130,7 +130,7 @@ impl Future for Receipt {
         self.is_duplicate |= is_duplicate;
         self.resolved |= polled.is_ready();
         if let Poll::Ready(Err(failure)) = &polled {
-            self.span.iter().for_each(|span| spans::fail(span, failure));
+            self.span.iter().for_each(|span| spans::fail_send(span, failure));
             self.failure = Some(Box::new(failure.clone()));
         }
         polled

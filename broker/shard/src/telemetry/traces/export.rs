@@ -1,4 +1,7 @@
 //! Span exporter: one task that sends batches to an OpenTelemetry collector with OTLP over HTTP.
+//!
+//! The SDK's `BatchSpanProcessor` would export from a thread without the runtime that the HTTP client
+//! needs, and does not tell how many spans it has dropped.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +17,7 @@ use crate::telemetry::log_rate_limit::LogRateLimiter;
 
 /// Maximum number of spans per request: a few hundred KiB.
 const BATCH_MAX: usize = 512;
-/// How long spans accumulate before they are sent.
+/// How long a batch that is not full waits for more spans.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// Timeout of an export request.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,16 +82,7 @@ impl Exporter {
                 }
                 return;
             }
-            // Wait briefly so that a batch forms.
-            tokio::select! {
-                () = tokio::time::sleep(BATCH_DELAY) => {}
-                () = stop.cancelled() => {}
-            }
-            while batch.len() < BATCH_MAX
-                && let Ok(span) = spans.try_recv()
-            {
-                batch.push(span);
-            }
+            stop.run_until_cancelled(fill(&mut batch, &mut spans)).await;
             self.send(&traces, batch, &mut failures).await;
         }
     }
@@ -106,6 +100,37 @@ impl Exporter {
                     tracing::warn!(%error, spans, times, "span export failed; dropping the spans");
                 }
             }
+        }
+    }
+}
+
+/// Adds to `batch` until it is full, for at most [`BATCH_DELAY`].
+async fn fill<T>(batch: &mut Vec<T>, spans: &mut mpsc::Receiver<T>) {
+    let due = tokio::time::Instant::now() + BATCH_DELAY;
+    while batch.len() < BATCH_MAX {
+        let free = BATCH_MAX - batch.len();
+        let taken = tokio::time::timeout_at(due, spans.recv_many(batch, free)).await;
+        if matches!(taken, Ok(0) | Err(_)) {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_batch_that_is_not_full_waits() {
+        let (sender, mut spans) = mpsc::channel(2 * BATCH_MAX);
+        for span in 0..BATCH_MAX + 3 {
+            sender.try_send(span).unwrap();
+        }
+        for expected in [(BATCH_MAX, Duration::ZERO), (3, BATCH_DELAY)] {
+            let began = tokio::time::Instant::now();
+            let mut batch = Vec::new();
+            fill(&mut batch, &mut spans).await;
+            assert_eq!((batch.len(), began.elapsed()), expected);
         }
     }
 }
