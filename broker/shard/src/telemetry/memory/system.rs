@@ -20,18 +20,16 @@ pub fn machine_memory() -> Option<MachineMemory> {
 /// the file system.
 fn read(root: &Path) -> Option<MachineMemory> {
     let groups = std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let limits = groups.lines().filter_map(limit_file).flat_map(|(mount, path, file)| {
+    let limits = groups.lines().filter_map(limit_files).flat_map(|(mount, path, files)| {
         // A cgroup's limit applies to all its descendants. Inside a container the path may be the
-        // host's. Then only the file at the mount point exists, and it holds the right limit.
+        // host's. Then only the files at the mount point exist, and they hold the right limit.
         let below: Vec<PathBuf> =
             Path::new(path.trim_start_matches('/')).ancestors().map(|at| mount.join(at)).collect();
-        below.into_iter().map(move |dir| dir.join(file))
+        below.into_iter().flat_map(move |dir| files.map(|file| dir.join(file)))
     });
     limits
         .filter_map(|file| {
-            let contents = std::fs::read_to_string(root.join(&file)).ok()?;
-            // In cgroup v2, "max" means no limit and fails to parse.
-            let bytes = contents.trim().parse().ok()?;
+            let bytes = parse_limit(&std::fs::read_to_string(root.join(&file)).ok()?)?;
             Some(MachineMemory { bytes, source: Path::new("/").join(file) })
         })
         .chain(physical_memory(root))
@@ -40,15 +38,24 @@ fn read(root: &Path) -> Option<MachineMemory> {
 }
 
 /// Parses a memory line of `/proc/self/cgroup` into the hierarchy's mount point, the cgroup's path
-/// and the name of the limit file.
-fn limit_file(line: &str) -> Option<(PathBuf, &str, &'static str)> {
+/// and the names of the files with limits.
+fn limit_files(line: &str) -> Option<(PathBuf, &str, [&'static str; 2])> {
     let mut parts = line.splitn(3, ':');
     let (_number, controllers, path) = (parts.next()?, parts.next()?, parts.next()?);
     if controllers.is_empty() {
-        return Some((PathBuf::from("sys/fs/cgroup"), path, "memory.max"));
+        // Above `memory.high`, the kernel throttles the process almost to a halt.
+        return Some((PathBuf::from("sys/fs/cgroup"), path, ["memory.max", "memory.high"]));
     }
     let memory = controllers.split(',').any(|controller| controller == "memory");
-    memory.then(|| (PathBuf::from("sys/fs/cgroup/memory"), path, "memory.limit_in_bytes"))
+    // Only `memory.stat` shows the limit of a parent that a container cannot see.
+    let files = ["memory.limit_in_bytes", "memory.stat"];
+    memory.then(|| (PathBuf::from("sys/fs/cgroup/memory"), path, files))
+}
+
+/// Reads a bare number, or the limit in a `memory.stat`. In cgroup v2, "max" means no limit.
+fn parse_limit(contents: &str) -> Option<u64> {
+    let stated = contents.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    stated.unwrap_or(contents).trim().parse().ok()
 }
 
 fn physical_memory(root: &Path) -> Option<MachineMemory> {
@@ -108,6 +115,26 @@ mod tests {
         let (_, found) =
             machine("v1-open", &[("proc/self/cgroup", group), (limit, "9223372036854771712\n")]);
         assert_eq!(found.unwrap().bytes, 8 << 30);
+    }
+
+    #[test]
+    fn memory_high_applies_if_it_is_lower() {
+        let files = [
+            ("proc/self/cgroup", "0::/\n"),
+            ("sys/fs/cgroup/memory.max", "1073741824\n"),
+            ("sys/fs/cgroup/memory.high", "536870912\n"),
+        ];
+        assert_eq!(machine("high", &files).1.unwrap().bytes, 512 << 20);
+    }
+
+    #[test]
+    fn cgroup_v1_limit_of_a_hidden_parent_applies() {
+        let files = [
+            ("proc/self/cgroup", "9:memory:/ecs/task/container\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memory_limit 536870912\n"),
+        ];
+        assert_eq!(machine("parent", &files).1.unwrap().bytes, 512 << 20);
     }
 
     #[test]
