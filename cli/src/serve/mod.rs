@@ -351,6 +351,8 @@ where
 /// Replaces this process with the same command. Returns only if that fails.
 fn restart(why: &bellwether_broker::BrokerError) -> Failure {
     warn!("{why}");
+    // The `exec` below ends the log's thread.
+    logs::flush();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     // A package upgrade may have replaced the file that is running.
