@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 
 use super::error_tail::ErrorTail;
-use crate::descendants::{send, with_descendants};
+use crate::descendants::Family;
 use crate::outcome::Failure;
 use crate::values::DurationArg;
 
@@ -97,7 +97,7 @@ async fn run(
 ) -> io::Result<Ending> {
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", command]).stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let mut child = shell.spawn()?;
+    let (mut child, mut family) = Family::spawn(&mut shell)?;
     let forwarded = errors.forward(child.stderr.take().expect("standard error is piped"));
     let ending = tokio::select! {
         status = feed(&mut child, input) => Ending::Exited(status?),
@@ -105,8 +105,8 @@ async fn run(
     };
     if let Ending::TimedOut(_) = ending {
         // What hangs is usually a program that the shell has started.
-        let family = with_descendants(child.id().map(u32::cast_signed).into_iter().collect());
-        send(&family, Signal::KILL, |_| true);
+        family.refresh();
+        family.send(Signal::KILL, |_| true);
         child.wait().await?;
     }
     forwarded.await;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::LocalCluster;
 use super::child::BrokerSpec;
-use crate::descendants::{send, with_descendants};
+use crate::descendants::Family;
 use crate::outcome::Failure;
 use crate::signals::Signals;
 
@@ -26,6 +26,7 @@ const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub struct RunningCommand {
     child: Child,
+    family: Family,
     /// An idle process of the same group. If a signal ends it, the whole group got that signal, as
     /// after Ctrl-C. A second one would abort the command's clean-up.
     witness: Option<(Child, tokio::process::ChildStdin)>,
@@ -55,7 +56,8 @@ impl RunningCommand {
         let cat = Command::new("/bin/cat").stdin(Stdio::piped()).kill_on_drop(true).spawn().ok();
         let witness = cat.and_then(|mut cat| cat.stdin.take().map(|input| (cat, input)));
         let cannot = |error| Failure::usage(format!("cannot run {}: {error}", program.display()));
-        Ok(Some(RunningCommand { child: command.spawn().map_err(cannot)?, witness }))
+        let (child, family) = Family::spawn(&mut command).map_err(cannot)?;
+        Ok(Some(RunningCommand { child, family, witness }))
     }
 
     /// Waits for the command or a signal, which it passes on. Returns the exit code.
@@ -74,19 +76,19 @@ impl RunningCommand {
     }
 
     async fn stop(&mut self, signal: Signal) {
-        let mut family =
-            with_descendants(self.child.id().map(u32::cast_signed).into_iter().collect());
+        let family = &mut self.family;
+        family.refresh();
         let group_has_it = match &mut self.witness {
             Some((witness, _)) => timeout(WITNESS_TIMEOUT, witness.wait()).await.is_ok(),
             None => false,
         };
         let until = Instant::now() + STOP_TIMEOUT;
-        family = with_descendants(family);
-        send(&family, signal, |pid| !group_has_it || getpgid(Some(pid)) != Ok(getpgrp()));
+        family.refresh();
+        family.send(signal, |pid| !group_has_it || getpgid(Some(pid)) != Ok(getpgrp()));
         while !family.is_empty() && Instant::now() < until {
             sleep(STOP_CHECK_INTERVAL).await;
-            family = with_descendants(family);
+            family.refresh();
         }
-        send(&family, Signal::KILL, |_| true);
+        family.send(Signal::KILL, |_| true);
     }
 }
