@@ -139,10 +139,17 @@ impl<'a> Placements<'a> {
     }
 }
 
-/// Groups the stuck queues by what is stuck and by their requested replica count.
+/// Groups the stuck queues by what is stuck and by the replica count that they need.
 fn stuck_queues(tree: &Tree, brokers: &[BrokerView], limit: usize) -> Stuck {
     let mut kinds: BTreeMap<(StuckKind, u8), AffectedQueues> = BTreeMap::new();
-    let mut found = stuck(brokers, &queue_views(tree));
+    let mut views = queue_views(tree);
+    for view in &mut views {
+        // The planner aims at a group size, but a queue is not stuck below that upper bound.
+        if let Some((definition, ..)) = tree.queue(view.queue) {
+            view.wanted = tree.healthy_replicas(definition, view.state);
+        }
+    }
+    let mut found = stuck(brokers, &views);
     found.sort_by_key(|one| one.queue);
     for one in found {
         let Some((definition, ..)) = tree.queue(one.queue) else { continue };
