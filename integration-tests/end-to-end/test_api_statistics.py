@@ -46,6 +46,29 @@ class Statistics(ClusterTest):
         eventually("the list has the lengths", listed)
         eventually("the rates show", has_rates)
 
+    def test_keda_lists_new_queues_by_a_pattern_with_a_look_around(self):
+        channel = self.connect().channel()
+        channel.queue.declare("job.dlq", durable=True)
+        for count, broker in enumerate(self.cluster.brokers * 3, 1):
+            channel.queue.declare(f"job.{count}", durable=True)
+            page = self.expect(200, broker.http.get(KEDA_LIST + segment("^job.(?!dlq)")))
+            self.assertEqual([row["messages"] for row in page["items"]], [0] * count)
+
+    def test_single_active_consumer_is_reported_as_one(self):
+        channel = self.connect().channel()
+        channel.queue.declare("turns", durable=True, arguments={"x-single-active-consumer": True})
+        for tag in ("first", "second"):
+            channel.basic.consume(print, "turns", consumer_tag=tag)
+
+        def reported():
+            rows = self.http.get("/api/consumers?name=turns").json
+            statuses = {row["consumer_tag"]: row["activity_status"] for row in rows}
+            return statuses == {"first": "single_active", "second": "waiting"}
+
+        eventually("the consumers have their statuses", reported)
+        queue = self.expect(200, self.http.get(f"{QUEUES}/turns"))
+        self.assertEqual(queue["single_active_consumer_tag"], "first")
+
     def test_a_listed_queue_has_its_memory_and_the_rates_of_its_lengths(self):
         self.expect(201, self.http.put(f"{QUEUES}/growing"))
 
@@ -150,6 +173,16 @@ class Statistics(ClusterTest):
         self.assertEqual((failed["status"], failed["missing"]), ("failed", ["xmpp"]))
         self.expect(503, self.http.get(f"{checks}/port-listener/1"))
         self.expect(400, self.http.get(f"{checks}/certificate-expiration/1/ages"))
+
+
+class GroupSize(ClusterTest):
+    brokers = 3
+
+    def test_group_size_above_the_brokers_is_no_issue_in_the_status(self):
+        arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": 5}
+        self.expect(201, self.http.put(f"{QUEUES}/five", {"durable": True, "arguments": arguments}))
+        eventually("it runs", lambda: self.http.get(f"{QUEUES}/five").json["health"] == "running")
+        self.assertNotIn("five", self.cluster.cli("cluster", "status"))
 
 
 class SilentBroker(ClusterTest):

@@ -135,6 +135,24 @@ class Topology(ClusterTest):
         self.expect(204, self.http.delete(f"{path}/{segment(first['properties_key'])}"))
         self.assertEqual(self.http.get(path).json, [second])
 
+    def test_ansible_removes_a_binding_without_encoding_its_key_again(self):
+        self.expect(201, self.http.put(f"{QUEUES}/played"))
+        path = f"{BINDINGS}/e/amq.topic/q/played"
+        for key in ("#", "order.*", "a b/#"):
+            self.expect(201, self.http.post(path, {"routing_key": key, "arguments": {"k": 1}}))
+            (binding,) = self.expect(200, self.http.get(path))
+            self.expect(204, self.http.delete(f"{path}/{binding['properties_key']}"))
+            self.assertEqual(self.http.get(path).json, [])
+
+    def test_policy_accepts_the_disconnected_timeout_and_remarks_on_it(self):
+        path, key = "/api/policies/%2F/patient", "consumer-disconnected-timeout"
+        self.expect(201, self.http.put(path, {"pattern": "^patient$", "definition": {key: 9000}}))
+        self.addCleanup(self.http.delete, path)
+        self.assertIn(key, self.expect(200, self.http.get(path))["remarks"][0])
+
+    def test_default_check_of_haproxy_passes_without_a_login(self):
+        self.assertEqual(self.http.anonymous().request("OPTIONS", "/").status, 200)
+
     def test_policy_keeps_the_meaning_and_the_text_of_its_pattern(self):
         self.expect(201, self.http.put(f"{QUEUES}/eu.short.1"))
         path = "/api/policies/%2F/short"

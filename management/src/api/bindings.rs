@@ -8,7 +8,7 @@ use bellwether_client::{
     Binding, Client, Destination, ExchangeKind, ExchangeName, QueueName, VirtualHost,
 };
 use bellwether_definitions::binding;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -164,7 +164,10 @@ async fn find(client: &Client, path: &Segments) -> Result<Binding, ApiError> {
     let mut bindings = client.bindings_between(Some(source), Some(destination(path)?)).await?;
     // Some tools put the key into the path as it is, so that it is decoded once too often.
     let exact = bindings.iter().position(|one| properties_key(one) == key);
-    let is_decoded = |one: &Binding| one.arguments.is_empty() && one.routing_key.as_str() == key;
+    let is_decoded = |one: &Binding| {
+        let is_routing_key = one.arguments.is_empty() && one.routing_key.as_str() == key;
+        is_routing_key || percent_decode_str(&properties_key(one)).eq(key.bytes())
+    };
     let found = exact.or_else(|| bindings.iter().position(is_decoded));
     Ok(bindings.swap_remove(found.ok_or_else(ApiError::not_found)?))
 }

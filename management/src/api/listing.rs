@@ -7,7 +7,7 @@ use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bellwether_client::stats::{NameFilter, Page};
-use regex::{Regex, RegexBuilder};
+use bellwether_coordinator::users::NameSearch;
 use serde_json::{Value, json};
 
 use super::input::Parameters;
@@ -19,9 +19,6 @@ use crate::ApiError;
 const PAGE_SIZE_DEFAULT: u32 = 100;
 const PAGE_SIZE_MAX: u32 = 500;
 const COLUMNS_MAX: usize = 200;
-
-/// The most memory that a compiled name filter may take.
-const FILTER_BYTES_MAX: usize = 1024 * 1024;
 
 /// How the caller wants a list or an object to be presented.
 pub(super) struct Listing {
@@ -216,14 +213,12 @@ impl Route {
 }
 
 /// Nameless items always pass.
-fn is_named(item: &Value, filter: &Regex) -> bool {
+fn is_named(item: &Value, filter: &NameSearch) -> bool {
     item["name"].as_str().is_none_or(|name| filter.is_match(name))
 }
 
-pub(super) fn compile(name: &NameFilter) -> Result<Regex, ApiError> {
-    let pattern = if name.regex { name.text.clone() } else { regex::escape(&name.text) };
-    let built =
-        RegexBuilder::new(&pattern).case_insensitive(true).size_limit(FILTER_BYTES_MAX).build();
+pub(super) fn compile(name: &NameFilter) -> Result<NameSearch, ApiError> {
+    let built = NameSearch::new(&name.text, name.regex);
     built.map_err(|error| ApiError::bad_request(format!("invalid name filter: {error}")))
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bellwether_client::admin::{ExchangeDetails, ExchangeSummary, TopologyQuery};
 use bellwether_client::stats::Page;
 use bellwether_client::{Binding, Client, ExchangeKind, ExchangeName, VirtualHost};
+use bellwether_coordinator::users::NameSearch;
 use bellwether_definitions::Exchange;
-use regex::Regex;
 
 use super::listing::compile;
 use crate::{ApiError, Caller, Tag};
@@ -124,7 +124,7 @@ fn unstored(Exchange { name, options, .. }: Exchange) -> ExchangeDetails {
 fn page_of(
     mut rows: Vec<ExchangeDetails>,
     query: &TopologyQuery,
-    filter: &Regex,
+    filter: &NameSearch,
 ) -> Page<ExchangeDetails> {
     let mut page = Page::default();
     page.total = rows.len() as u64;

@@ -100,6 +100,8 @@ impl Front {
         if path != "/api" && !path.starts_with("/api/") {
             return match parts.method {
                 Method::GET | Method::HEAD => self.assets.get(path, &parts.headers).await,
+                // HAProxy's default health check.
+                Method::OPTIONS => Ok([(header::ALLOW, "GET, HEAD, OPTIONS")].into_response()),
                 _ => Err(ApiError::method_not_allowed()),
             };
         }

@@ -76,6 +76,19 @@ impl Statistics {
         Ok(page)
     }
 
+    pub(super) async fn consumers(
+        &self,
+        rights: &Rights,
+        query: ClientQuery,
+    ) -> Result<Page<ConsumerStats>, ErrorBody> {
+        let mut page: Page<ConsumerStats> = self.list(rights, query).await?;
+        for row in page.items.iter_mut().filter(|row| row.active) {
+            let queue = self.sources.catalog.find_queue(&row.virtual_host, &row.queue);
+            row.is_single_active |= queue.is_some_and(|queue| queue.single_active_consumer);
+        }
+        Ok(page)
+    }
+
     /// Returns whether the connection existed. One that the user may not see does not.
     pub(super) async fn close_connection(
         &self,

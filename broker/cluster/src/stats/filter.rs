@@ -2,46 +2,34 @@
 
 use std::cmp::Ordering;
 
+use bellwether_coordinator::users::NameSearch;
 use bellwether_protocol::client::stats::{NameFilter, Rate};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use regex::{Regex, RegexBuilder};
 
 const FILTER_BYTES_MAX: usize = 1_024;
 
-/// The limit on a compiled pattern, which also bounds the time to match a name.
-const COMPILED_BYTES_MAX: usize = 256 * 1024;
-
 /// A compiled [`NameFilter`].
-pub(super) struct Matcher(Option<Regex>);
+pub(super) struct Matcher(Option<NameSearch>);
 
 impl Matcher {
     pub fn new(filter: &NameFilter) -> Result<Matcher, ErrorBody> {
         let invalid = |text: String| ErrorBody::not_done(ErrorCode::InvalidOption, text);
-        let pattern = match filter.text.len() {
-            0 => return Ok(Matcher(None)),
-            1..=FILTER_BYTES_MAX if filter.regex => filter.text.clone(),
-            1..=FILTER_BYTES_MAX => regex::escape(&filter.text),
-            bytes => {
-                return Err(invalid(format!(
-                    "the filter has {bytes} bytes; at most {FILTER_BYTES_MAX} are allowed"
-                )));
+        let NameFilter { text, regex, .. } = filter;
+        match text.len() {
+            0 => Ok(Matcher(None)),
+            1..=FILTER_BYTES_MAX => {
+                NameSearch::new(text, *regex).map(Some).map(Matcher).map_err(|why| {
+                    invalid(format!("the filter {text:?} is not a valid regular expression: {why}"))
+                })
             }
-        };
-        let mut builder = RegexBuilder::new(&pattern);
-        let regex = builder.case_insensitive(true).size_limit(COMPILED_BYTES_MAX).build();
-        regex.map(|regex| Matcher(Some(regex))).map_err(|error| {
-            // The lines before the last repeat the pattern.
-            let error = error.to_string();
-            let why = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-            invalid(format!(
-                "the filter {:?} is not a valid regular expression: {why}",
-                filter.text
-            ))
-        })
+            bytes => Err(invalid(format!(
+                "the filter has {bytes} bytes; at most {FILTER_BYTES_MAX} are allowed"
+            ))),
+        }
     }
 
     pub fn matches(&self, name: &str) -> bool {
-        self.0.as_ref().is_none_or(|regex| regex.is_match(name))
+        self.0.as_ref().is_none_or(|search| search.is_match(name))
     }
 }
 

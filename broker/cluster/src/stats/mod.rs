@@ -164,7 +164,9 @@ impl Statistics {
                 Answer::Connections(self.list(rights, query).await?)
             }
             StatsRequest::Channels(query) => Answer::Channels(self.list(rights, query).await?),
-            StatsRequest::Consumers(query) => Answer::Consumers(self.list(rights, query).await?),
+            StatsRequest::Consumers(query) => {
+                Answer::Consumers(self.consumers(rights, query).await?)
+            }
             StatsRequest::Links { virtual_host, offset } => {
                 Answer::Links(self.links(rights, virtual_host.as_ref(), offset).await)
             }

@@ -225,6 +225,7 @@ impl Subscription {
         let mut row = registration.consumer(self.stream.name.clone(), format!("stream.subid-{id}"));
         row.handle = self.reader.as_ref().and_then(Reader::handle);
         row.active = self.reader.is_some();
+        row.is_single_active = row.active && self.membership.is_some();
         row.ack_required = false;
         row.unacked = Some(0);
         row.stream_subscription = Some(self.stats.clone());

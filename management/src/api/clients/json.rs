@@ -117,11 +117,19 @@ pub(in crate::api) fn consumer(one: &ConsumerStats, out: &mut Object<'_>) {
     out.field("exclusive", one.exclusive);
     out.field("prefetch_count", one.prefetch);
     out.field("active", one.active);
-    out.field("activity_status", if one.active { "up" } else { "waiting" });
+    out.field("activity_status", activity_status(one));
     out.field("arguments", arguments);
     // Strict clients require this field. Ack timeouts are not reported.
     out.field("consumer_timeout", 0);
     out.field("messages_unacknowledged", one.unacked);
+}
+
+pub(super) fn activity_status(one: &ConsumerStats) -> &'static str {
+    match (one.active, one.is_single_active) {
+        (true, true) => "single_active",
+        (true, false) => "up",
+        (false, _) => "waiting",
+    }
 }
 
 fn link(one: &SessionLinkStats) -> Value {

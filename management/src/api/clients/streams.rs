@@ -13,7 +13,7 @@ use futures::StreamExt;
 use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use super::json::{connection, split, user};
+use super::json::{activity_status, connection, split, user};
 use super::{close, find, of_connection};
 use crate::api::input::Segments;
 use crate::api::listing::Listing;
@@ -162,7 +162,7 @@ fn consumer(
         "offset": subscription.offset.unwrap_or(0),
         "offset_lag": end.map(lag),
         "active": one.active,
-        "activity_status": if one.active { "up" } else { "waiting" },
+        "activity_status": activity_status(one),
         "properties": BTreeMap::from_iter(subscription.properties.iter().cloned()),
     })
 }

@@ -2,6 +2,8 @@
 
 mod json;
 
+use std::collections::HashMap;
+
 use axum::http::StatusCode;
 use bellwether_client::stats::{Page, QueueQuery, QueueSort, QueueState, QueueStats};
 use bellwether_client::{BrokerId, Client, DeclareError, QueryError, VirtualHost};
@@ -17,6 +19,7 @@ use super::{Route, Status, Written, clients, put_status, scope};
 use crate::{ApiError, Caller};
 
 const ONE: &str = "/api/queues/{vhost}/{name}";
+const SINGLE_ACTIVE_TAG: &str = "single_active_consumer_tag";
 
 /// A new leader has counts only after its first sync. The request waits here, because a wait in the
 /// broker would delay the user's other lookups.
@@ -73,14 +76,49 @@ async fn list(caller: Caller, path: Segments, parameters: Parameters, listing: L
     (query.sort, query.descending) = (window.sort, window.descending);
     (query.offset, query.limit) = (window.offset, window.limit);
     let page = match scope::listing_client(&caller).await? {
+        Some(client) if listing.name.regex => {
+            let presenter = Presenter::new(&caller, &parameters, &[]).await?;
+            page_with_counts(&client, &query, &presenter).await?
+        }
         Some(client) => client.queue_stats(&query).await?,
         None => Page::default(),
     };
     let presenter = Presenter::new(&caller, &parameters, &page.items).await?;
-    if listing.name.regex {
-        page.items.iter().try_for_each(|queue| presenter.check_known(queue))?;
-    }
     listing.gathered(&window, page, |queue, out| presenter.queue(queue, None, out))
+}
+
+/// A page on which `presenter` lacks no counts. It waits for those of new queues.
+async fn page_with_counts(
+    client: &Client,
+    query: &QueueQuery,
+    presenter: &Presenter,
+) -> Result<Page<QueueStats>, ApiError> {
+    let deadline = Instant::now() + COUNTS_TIMEOUT;
+    let mut page = client.queue_stats(query).await?;
+    while let Err(unknown) = page.items.iter().try_for_each(|queue| presenter.check_known(queue)) {
+        if Instant::now() >= deadline {
+            return Err(unknown);
+        }
+        sleep(COUNTS_RETRY_DELAY).await;
+        fill_in_counts(&mut page, client.queue_stats(query).await?);
+    }
+    Ok(page)
+}
+
+/// Replaces only the queues without counts, because `newer` may have further new queues. If one of
+/// them has left the page, `newer` replaces all.
+fn fill_in_counts(page: &mut Page<QueueStats>, newer: Page<QueueStats>) {
+    let by_id: HashMap<_, _> = newer.items.iter().map(|queue| (queue.summary.id, queue)).collect();
+    let mut is_outdated = false;
+    for queue in page.items.iter_mut().filter(|queue| queue.activity.is_none()) {
+        match by_id.get(&queue.summary.id) {
+            Some(fresh) => queue.clone_from(fresh),
+            None => is_outdated = true,
+        }
+    }
+    if is_outdated {
+        *page = newer;
+    }
 }
 
 fn sort_of(field: &str) -> Option<QueueSort> {
@@ -124,8 +162,9 @@ async fn show(caller: Caller, path: Segments, parameters: Parameters, listing: L
     let points = figures::points(&parameters, &detail.history, day).await?;
     let history = History::new(&points, &parameters)?;
     let limit = parameters.number("consumers_limit")?;
-    let lists_consumers =
-        presenter.has_stats && listing.includes("consumer_details") && limit != Some(0);
+    let needs_tag = queue.summary.single_active_consumer && listing.includes(SINGLE_ACTIVE_TAG);
+    let needs_consumers = needs_tag || listing.includes("consumer_details");
+    let lists_consumers = presenter.has_stats && needs_consumers && limit != Some(0);
     let consumers = match lists_consumers {
         true => clients::consumers_of(&client, queue, limit).await?,
         false => Vec::new(),
@@ -135,6 +174,9 @@ async fn show(caller: Caller, path: Segments, parameters: Parameters, listing: L
         if presenter.has_stats {
             out.array("followers", &detail.followers, |lag, out| out.fields(&json::follower(lag)));
             out.array("consumer_details", &consumers, clients::consumer);
+            if let Some(active) = consumers.iter().find(|one| needs_tag && one.is_single_active) {
+                out.field(SINGLE_ACTIVE_TAG, &active.tag);
+            }
         }
     })
 }

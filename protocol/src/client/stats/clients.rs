@@ -269,6 +269,8 @@ record! {
         stream_subscription: Option<StreamSubscriptionStats>,
         /// Identifies a native consumer within its broker.
         key: Option<u64>,
+        /// It is the single active consumer of its queue, or of its group on a stream.
+        is_single_active: bool,
     }
 }
 
