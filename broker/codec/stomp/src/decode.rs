@@ -4,8 +4,8 @@
 //! EOL*   COMMAND EOL   (name ":" value EOL)*   EOL   body   NUL        EOL = [CR] LF
 //! ```
 //!
-//! The line ends before a frame are heart-beats. A body has `content-length` bytes, or else ends at
-//! the first NUL.
+//! The line ends before a frame are heart-beats. The body of a `SEND` has `content-length` bytes if
+//! that is given. Any other body ends at the first NUL.
 //!
 //! *Invariants:* no memory is allocated for a length that is only announced. The result does not
 //! depend on how the input is split, and no byte is searched twice.
@@ -73,7 +73,9 @@ impl Decoder {
             return Ok(None);
         };
         let frame = self.parse_head(&head_text(&input[..body_start]))?;
-        let content_length = frame.number("content-length")?;
+        // Some clients copy the headers of a `MESSAGE` into its `ACK`.
+        let has_body = frame.command == Command::Send;
+        let content_length = if has_body { frame.number("content-length")? } else { None };
         self.searched = body_start;
         self.lines = 0;
         Ok(Some(Head { frame, body_start, content_length }))
@@ -117,7 +119,20 @@ impl Decoder {
                 frame.headers.push((name, value));
             }
         }
+        if self.is_version_1_0(&frame) {
+            for (_, value) in &mut frame.headers {
+                value.drain(..value.len() - value.trim_start_matches(' ').len());
+            }
+        }
         Ok(frame)
+    }
+
+    /// The examples of that version have a space after the colon, which is not part of the value.
+    fn is_version_1_0(&self, frame: &Frame) -> bool {
+        match frame.command {
+            Command::Connect | Command::Stomp => Version::negotiate(frame) == Ok(Version::V1_0),
+            _ => self.version == Version::V1_0,
+        }
     }
 
     fn text(&self, command: Command, raw: &str) -> Result<String, Exception> {

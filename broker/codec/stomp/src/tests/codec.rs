@@ -80,3 +80,22 @@ fn a_header_that_is_not_utf8_is_read_as_latin1() {
     let frames = decode(Version::V1_2, b"SEND\na:\xe9 \xc3\xa9\n\n\0", 1).unwrap();
     assert_eq!(frames[0].header("a"), Some("é é"));
 }
+
+#[test]
+fn only_version_1_0_drops_the_spaces_after_a_colon() {
+    let value = |version, text: &str| {
+        let frames = decode(version, format!("{text}\na:  b \n\n\0").as_bytes(), 1).unwrap();
+        frames[0].header("a").unwrap().to_owned()
+    };
+    assert_eq!(value(Version::V1_0, "SEND"), "b ");
+    assert_eq!(value(Version::V1_1, "SEND"), "  b ");
+    assert_eq!(value(Version::V1_2, "CONNECT"), "b ");
+    assert_eq!(value(Version::V1_2, "CONNECT\naccept-version:1.0,1.1"), "  b ");
+}
+
+#[test]
+fn only_a_send_has_a_content_length() {
+    let frames = decode(Version::V1_2, b"ACK\ncontent-length:9\n\n\0ABORT\n\n\0", 1).unwrap();
+    let commands: Vec<_> = frames.iter().map(|frame| frame.command).collect();
+    assert_eq!(commands, [Command::Ack, Command::Abort]);
+}
