@@ -189,7 +189,9 @@ impl TryFrom<HeaderValue> for Argument {
                 Argument::Real(Real::new(value).ok_or("a float that is not finite")?)
             }
             HeaderValue::Text(text) => Argument::Text(text),
-            HeaderValue::Binary(_) => return Err("binary"),
+            HeaderValue::Binary(bytes) => {
+                Argument::Text(String::from_utf8(bytes.to_vec()).map_err(|_| "binary")?)
+            }
             HeaderValue::List(_) => return Err("a list"),
             HeaderValue::Map(_) => return Err("a map"),
         })
@@ -212,8 +214,8 @@ impl From<&Argument> for HeaderValue {
 }
 
 impl Argument {
-    /// Whether `value` satisfies this condition. Different types never match: strings are not
-    /// compared with numbers, nor integers with floats.
+    /// Whether `value` satisfies this condition. Bytes equal the text that they spell. Other
+    /// types never match: strings are not compared with numbers, nor integers with floats.
     #[must_use]
     pub fn is_met_by(&self, value: &HeaderValue) -> bool {
         match self {
@@ -231,10 +233,9 @@ impl Argument {
             HeaderValue::Int(value) => Argument::Number(*value),
             HeaderValue::Float(value) => Argument::Real(Real::new(*value)?),
             HeaderValue::Text(text) => Argument::Text(text.clone()),
-            HeaderValue::Nil
-            | HeaderValue::Binary(_)
-            | HeaderValue::List(_)
-            | HeaderValue::Map(_) => return None,
+            // RabbitMQ compares the bytes, whichever of the two types a library has chosen.
+            HeaderValue::Binary(bytes) => Argument::Text(std::str::from_utf8(bytes).ok()?.into()),
+            HeaderValue::Nil | HeaderValue::List(_) | HeaderValue::Map(_) => return None,
         })
     }
 

@@ -141,11 +141,12 @@ fn headers_binding(table: &Table) -> Result<Option<Arguments>, Exception> {
     let mut headers = Headers::default();
     headers.0.extend(stored_path(table).filter(|_| !matches_x_headers));
     for (name, field) in &table.0 {
-        match comparable(field) {
+        let is_ignored = name.starts_with("x-") && !matches_x_headers;
+        match comparable(field).or_else(|| spelled(field).filter(|_| !is_ignored)) {
             Some(value) => {
                 headers.0.entry(name.clone()).or_insert(value);
             }
-            None if name == BOUND_FROM || name.starts_with("x-") && !matches_x_headers => {}
+            None if name == BOUND_FROM || is_ignored => {}
             None => {
                 let kind = field.type_name();
                 let reason = format!(
@@ -164,6 +165,12 @@ fn checked(headers: Headers) -> Result<Option<Arguments>, Exception> {
         Err(InvalidArguments::Nothing { .. }) => Ok(None),
         Err(error) => Err(precondition_failed(format!("invalid binding arguments: {error}"))),
     }
+}
+
+/// The text that a byte array spells. On other exchanges, such a field goes into the [`CHECKSUM`].
+fn spelled(field: &Field) -> Option<HeaderValue> {
+    let Field::Bytes(bytes) = field else { return None };
+    Some(HeaderValue::Text(std::str::from_utf8(bytes).ok()?.to_owned()))
 }
 
 /// The native header that a message with this field has, if a binding can match it.

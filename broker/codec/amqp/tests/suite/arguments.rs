@@ -219,11 +219,14 @@ fn headers_binding_matches_a_message_with_the_same_field() {
         Field::Decimal { scale: 30, value: u32::MAX },
         Field::Timestamp(1_700_000_000),
         Field::text("pdf"),
+        Field::Bytes("pdf".into()),
     ] {
         let arguments = binding(&[("k", field.clone())]).unwrap().unwrap();
         assert!(arguments.match_headers(&headers_of(&field)), "{field:?}");
         assert!(!arguments.match_headers(&headers_of(&Field::text("other"))), "{field:?}");
     }
+    let by_text = binding(&[("k", Field::text("pdf"))]).unwrap().unwrap();
+    assert!(by_text.match_headers(&headers_of(&Field::Bytes("pdf".into()))));
 }
 
 #[test]
