@@ -38,6 +38,8 @@ struct Current {
     password: Password,
     /// The message for SASL PLAIN, if the application allows that mechanism.
     plain: Option<LoginData>,
+    /// The password is from the file, and ends in spaces that an editor does not show.
+    ends_in_spaces: bool,
 }
 
 pub(crate) type KeyCache = Arc<tokio::sync::Mutex<Option<Derived>>>;
@@ -53,7 +55,8 @@ pub(crate) struct Derived {
 
 impl PasswordLogin {
     pub(crate) fn new(user: UserName, password: Password) -> PasswordLogin {
-        let current = Arc::new(Mutex::new(Current { password, plain: None }));
+        let current =
+            Arc::new(Mutex::new(Current { password, plain: None, ends_in_spaces: false }));
         PasswordLogin { user, current, file: None, derived: Arc::default() }
     }
 
@@ -82,6 +85,7 @@ impl PasswordLogin {
             Ok(Some((password, typed))) => {
                 let mut current = self.current.lock();
                 current.password = password;
+                current.ends_in_spaces = typed.ends_with(char::is_whitespace);
                 if current.plain.is_some() {
                     current.plain = Some(self.plain_message(&typed));
                 }
@@ -91,6 +95,12 @@ impl PasswordLogin {
                 tracing::debug!(reason, "no password in the password file; using the last one");
             }
         }
+    }
+
+    /// A remark for a refused login, if the password in the file ends in spaces.
+    pub(crate) fn trailing_spaces_hint(&self) -> Option<String> {
+        let file = self.file.as_ref().filter(|_| self.current.lock().ends_in_spaces)?;
+        Some(format!("the password in {} ends in spaces, which count", file.display()))
     }
 
     fn plain_message(&self, typed: &str) -> LoginData {

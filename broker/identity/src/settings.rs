@@ -183,8 +183,11 @@ pub(crate) fn secret(
             let text = bellwether_text::read_file(&file)
                 .map(Zeroizing::new)
                 .map_err(|error| format!("cannot read {key}-file {}: {error}", file.display()))?;
-            let line = text.split(['\r', '\n']).next();
-            Secret(line.unwrap_or_default().to_owned().into())
+            let line = text.split(['\r', '\n']).next().unwrap_or_default();
+            if line.ends_with(char::is_whitespace) {
+                tracing::warn!(file = %file.display(), "{key} ends in spaces, which count");
+            }
+            Secret(line.to_owned().into())
         }
     };
     if secret.0.is_empty() { Err(format!("{key} is empty")) } else { Ok(Some(secret)) }

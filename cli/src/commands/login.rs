@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bellwether_client::admin::{Password, UserName};
 use clap::Args;
 
+use super::table::print_warning;
 use crate::outcome::Failure;
 
 /// The environment variable that supplies the password when no file is given.
@@ -63,6 +64,8 @@ impl LoginArgs {
             };
         };
         let password = match &self.password_file {
+            // The client reads such a file again, and mentions spaces only if the login fails.
+            Some(file) if file.is_file() => first_line(file)?,
             Some(file) => read(file)?,
             None => match std::env::var(PASSWORD_VARIABLE) {
                 Ok(password) => password,
@@ -78,15 +81,6 @@ impl LoginArgs {
             },
         };
         Ok(Some((user.to_string(), password)))
-    }
-
-    /// A remark for a refused login, if the password in the file ends in spaces.
-    pub fn trailing_spaces_hint(&self) -> Option<String> {
-        // Standard input and pipes cannot be read again.
-        let file = self.password_file.as_deref().filter(|file| file.is_file())?;
-        let has_spaces = read(file).ok()?.ends_with(char::is_whitespace);
-        has_spaces
-            .then(|| format!("the password in {} ends in spaces, which count", file.display()))
     }
 
     /// Masks the password in a login error if `--user` may have been given as `name:password`. It
@@ -132,12 +126,31 @@ pub fn prompt_password(prompt: &str) -> Result<String, Failure> {
         .map_err(|error| Failure::usage(format!("cannot prompt for a password: {error}")))
 }
 
-/// Reads the first line of `file` without its line ending. `-` is standard input.
+/// Like [`first_line`], and warns of trailing spaces.
 pub fn read(file: &Path) -> Result<String, Failure> {
-    let shown = match file == Path::new("-") {
+    let password = first_line(file)?;
+    if let Some(warning) = trailing_spaces_warning(file, &password) {
+        print_warning(&warning);
+    }
+    Ok(password)
+}
+
+/// An editor does not show such spaces, so nobody types them at a login.
+pub fn trailing_spaces_warning(file: &Path, password: &str) -> Option<String> {
+    let has_spaces = password.ends_with(char::is_whitespace);
+    has_spaces.then(|| format!("the password in {} ends in spaces, which count", shown(file)))
+}
+
+fn shown(file: &Path) -> String {
+    match file == Path::new("-") {
         true => "standard input".to_owned(),
         false => file.display().to_string(),
-    };
+    }
+}
+
+/// Reads the first line of `file` without its line ending. `-` is standard input.
+pub fn first_line(file: &Path) -> Result<String, Failure> {
+    let shown = shown(file);
     let cannot = |error: std::io::Error| {
         Failure::usage(format!("cannot read a password from {shown}: {error}"))
     };

@@ -226,12 +226,8 @@ impl ClientArgs {
                  --external{ways_out}"
             ));
         }
-        let is_refused =
-            matches!(error, ConnectError::Refused { code: ErrorCode::LoginRefused, .. });
-        let hint = self.login.trailing_spaces_hint().filter(|_| is_refused);
-        let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
         match Failure::from(error) {
-            Failure::NotDone(why) => Failure::NotDone(self.login.without_password(why) + &hint),
+            Failure::NotDone(why) => Failure::NotDone(self.login.without_password(why)),
             other => other,
         }
     }

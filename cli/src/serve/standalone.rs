@@ -43,7 +43,13 @@ pub fn first_user(settings: &Settings) -> Result<Option<FirstUser>, Failure> {
     let (name, password) = match given {
         (None, None, None) if startup.default_vhost.is_none() => return Ok(None),
         (Some(name), Some(password), None) => (name.clone(), password.to_string()),
-        (Some(name), None, Some(file)) => (name.clone(), login::read(file)?),
+        (Some(name), None, Some(file)) => {
+            let password = login::first_line(file)?;
+            if let Some(warning) = login::trailing_spaces_warning(file, &password) {
+                tracing::warn!("{warning}");
+            }
+            (name.clone(), password)
+        }
         (None, ..) => {
             return Err(Failure::usage(
                 "default-password, default-password-file and default-vhost need --default-user NAME",

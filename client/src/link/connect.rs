@@ -58,7 +58,7 @@ pub(crate) async fn connect(
     // Another address of the same name may lead to a broker that works.
     let opened =
         opened.unwrap_or_else(silent).inspect_err(|_| config.resolver.demote(address, peer));
-    let link = opened.map_err(|failure| retry_with_new_token(failure, config))?;
+    let link = opened.map_err(|failure| review_refusal(failure, config))?;
     tracing::debug!(broker.id = %link.broker(), broker.address = address, "connected");
     // A failover must not wait for the first look-up of the new leader's name.
     for broker in link.welcome().brokers.iter().take(ADDRESSES_MAX) {
@@ -67,13 +67,22 @@ pub(crate) async fn connect(
     Ok(link)
 }
 
-/// Makes the refusal of a token temporary if the application can supply another.
-fn retry_with_new_token(failure: ConnectFailure, config: &Config) -> ConnectFailure {
+/// Makes the refusal of a token temporary if the application can supply another, and adds a
+/// likely cause to the refusal of a password.
+fn review_refusal(failure: ConnectFailure, config: &Config) -> ConnectFailure {
     match (failure, &config.login) {
         (ConnectFailure::Refused { address, error }, Some(Login::Token(token)))
             if error.code == ErrorCode::LoginRefused && token.replace_refused() =>
         {
             ConnectFailure::Unreached { address, why: error.message }
+        }
+        (ConnectFailure::Refused { address, mut error }, Some(Login::Password(login)))
+            if error.code == ErrorCode::LoginRefused =>
+        {
+            if let Some(hint) = login.trailing_spaces_hint() {
+                error.message = format!("{}; {hint}", error.message);
+            }
+            ConnectFailure::Refused { address, error }
         }
         (failure, _) => failure,
     }
