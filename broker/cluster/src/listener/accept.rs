@@ -38,6 +38,7 @@ pub struct Acceptor {
     /// The earliest time for the next accept.
     not_before: Option<tokio::time::Instant>,
     connections: TaskTracker,
+    is_inline: bool,
     rejections: Arc<Semaphore>,
     error_log: LogRateLimiter,
     rejection_log: LogRateLimiter,
@@ -51,10 +52,17 @@ impl Acceptor {
             rate: TokenBucket::new(per_second_max),
             not_before: None,
             connections: TaskTracker::new(),
+            is_inline: false,
             rejections: Arc::new(Semaphore::new(CONCURRENT_REJECTIONS_MAX)),
             error_log: LogRateLimiter::default(),
             rejection_log: LogRateLimiter::default(),
         }
+    }
+
+    /// Makes each connection an [`InlineTask`], unless it `may_block`. A check by a login service
+    /// blocks its thread, which could then be a shard's or a peer connection's.
+    pub fn poll_inline_unless(&mut self, may_block: bool) {
+        self.is_inline = !may_block;
     }
 
     /// Lets as many connections wait for the accept rate as the kernel allows (`somaxconn`).
@@ -90,7 +98,11 @@ impl Acceptor {
 
     /// Runs an admitted connection in a task of its own.
     pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) {
-        self.connections.spawn(InlineTask::new(connection).temp_step(5)); // TEMP
+        if self.is_inline {
+            self.connections.spawn(InlineTask::new(connection).temp_step(5)); // TEMP
+        } else {
+            self.connections.spawn(connection);
+        }
     }
 
     /// Logs a rejection and runs `farewell`, which sends it to the client. If too many are already

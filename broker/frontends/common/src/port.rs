@@ -100,6 +100,7 @@ async fn accept_until_shutdown(
     let rate = config.limits.bounds.accepts_per_second_max;
     let mut acceptor = Acceptor::new(socket, rate, Arc::clone(&gate.metrics));
     acceptor.extend_backlog();
+    acceptor.poll_inline_unless(gate.login.has_login_service());
     let transport = if tls { gate.transport.clone() } else { Transport::Plain };
     let port = Arc::new(Port { protocol, gate, shutdown, transport, handler });
     while let Some((socket, from)) = port.shutdown.run_until_cancelled(acceptor.accept()).await {

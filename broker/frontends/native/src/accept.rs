@@ -60,6 +60,7 @@ impl Service {
     ) {
         let rate = self.limits.bounds.accepts_per_second_max;
         let mut acceptor = Acceptor::new(listener, rate, Arc::clone(&self.metrics));
+        acceptor.poll_inline_unless(self.login.has_login_service());
         let mut service = Arc::new(self);
         loop {
             let (socket, from) = tokio::select! {
