@@ -7,6 +7,7 @@
 //! | Publish | [`Client::producer`], then a [`Producer`] and its clones |
 //! | Build a message | [`Message`], [`Message::json`] |
 //! | Handle messages | [`Client::consumer`], then a [`Worker`] or a stream of [`Delivery`]s |
+//! | Ack and publish results exactly once | [`Step`], [`Worker::run_steps`], [`Delivery::finish`] |
 //! | Make a request | [`Client::request`], [`Delivery::reply`] |
 //! | Read a stream | [`Client::reader`] |
 //! | Check its health | [`Client::state`], [`Client::events`], [`Client::counters`], [spans](#tracing) |
@@ -159,8 +160,8 @@ pub use client::{Client, ClientBuilder, Declared, Described, EphemeralQueue};
 #[doc(hidden)]
 pub use consumer::HandlerLimit;
 pub use consumer::{
-    Consumer, ConsumerBuilder, Delivery, MockOutcome, Puller, Settled, Verdict, Worker,
-    WorkerSummary,
+    Consumer, ConsumerBuilder, Delivery, HandlerError, MockOutcome, Puller, Settled, Step, Verdict,
+    Worker, WorkerSummary,
 };
 pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, ErrorCode, FlushError,

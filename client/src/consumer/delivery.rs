@@ -19,7 +19,9 @@ use tokio::time::Sleep;
 use super::disposition::Disposition;
 use super::inbox::Inbox;
 use super::mock::MockOutcome;
+use super::pending_step::PendingStep;
 use super::settles::Ticket;
+use super::step::Step;
 use super::unsettled::Generation;
 use crate::cluster::Cluster;
 use crate::consumer::Responder;
@@ -188,6 +190,22 @@ impl Delivery {
         self.settle(Settlement::Ack)
     }
 
+    /// Acknowledges the message and publishes the messages of `step`, as one record: both happen, or
+    /// neither. The step is sent even if the future is dropped.
+    ///
+    /// | Result | Outcome | The delivered message |
+    /// |---|---|---|
+    /// | `Ok` | Done | Is gone. The step's messages reach their queues exactly once. |
+    /// | [`Refused`](SettleError::Refused) with [`QueueFull`](crate::ErrorCode::QueueFull), after waiting for most of the client's deadline | Not done | Is released, at no attempt |
+    /// | Any other `Refused`, such as for a missing route or permission | Not done | Is requeued with the reason, after a [delay](Self::set_retry_delay) that by default doubles from 1 s to 1 min |
+    /// | [`Stale`](SettleError::Stale) | Not done | Is another consumer's |
+    /// | Any other error | Unknown | Is redelivered, unless a step or an ack took effect |
+    ///
+    /// So no error needs handling to keep the guarantee. Never publish the messages in another way.
+    pub fn finish(self, step: Step) -> Settled {
+        self.settle_step(&step)
+    }
+
     /// Rejects the message (a nack without requeue). It is not redelivered.
     pub fn reject(self) -> Settled {
         self.settle(Settlement::Reject)
@@ -217,12 +235,32 @@ impl Delivery {
 
     pub(super) fn settle(&self, settlement: Settlement) -> Settled {
         self.settled.store(true, Ordering::Relaxed);
-        let inbox = Arc::clone(&self.origin.inbox);
         if let Some(mock) = &self.origin.mock {
             mock.record(settlement);
-            return Settled::new(inbox, None, 0);
+            return Settled::new(Arc::clone(&self.origin.inbox), None, 0);
         }
-        match inbox.settle(self.origin.serial, self.disposition(settlement), self.offset) {
+        self.send(self.disposition(settlement))
+    }
+
+    pub(super) fn settle_step(&self, step: &Step) -> Settled {
+        if step.messages.is_empty() && step.invalid.is_none() {
+            return self.settle(Settlement::Ack);
+        }
+        self.settled.store(true, Ordering::Relaxed);
+        let inbox = &self.origin.inbox;
+        let retry_after_ms = self.failure.get().and_then(|failure| failure.lock().retry_after_ms);
+        let pending = PendingStep::new(step, inbox.timeout(), self.origin.returns, retry_after_ms);
+        if let Some(mock) = &self.origin.mock {
+            let mut settled = Settled::new(Arc::clone(inbox), None, 0);
+            settled.failed = mock.record_step(step, &pending).err();
+            return settled;
+        }
+        self.send(Disposition { step: Some(Arc::new(pending)), ..Settlement::Ack.into() })
+    }
+
+    fn send(&self, disposition: Disposition) -> Settled {
+        let inbox = Arc::clone(&self.origin.inbox);
+        match inbox.settle(self.origin.serial, disposition, self.offset) {
             Some(ticket) => Settled::new(inbox, Some(ticket), 0),
             None => Settled::new(inbox, None, 1),
         }
@@ -240,7 +278,7 @@ impl Delivery {
     pub(super) fn disposition_with_failure(&self, settlement: Settlement) -> Option<Disposition> {
         let has_failed = matches!(settlement, Settlement::Reject | Settlement::Return);
         let failure = self.failure.get().filter(|_| has_failed)?.lock().clone();
-        Some(Disposition { settlement, to: None, failure: Some(Box::new(failure)) })
+        Some(Disposition { failure: Some(Box::new(failure)), ..settlement.into() })
     }
 
     fn disposition(&self, settlement: Settlement) -> Disposition {

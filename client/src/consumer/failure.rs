@@ -6,9 +6,7 @@ use std::time::Duration;
 use bellwether_protocol::client::FAILURE_HEADER;
 
 use super::Delivery;
-
-/// A longer reason is cut, because a queue keeps the reasons of its messages in memory.
-const REASON_BYTES_MAX: usize = 1024;
+use super::disposition::truncated;
 
 impl Delivery {
     /// Says why this attempt has failed. If the message is then rejected or requeued, it keeps the
@@ -29,9 +27,7 @@ impl Delivery {
     /// assert_eq!(outcome.retry_delay(), Some(Duration::from_secs(30)));
     /// ```
     pub fn set_failure_reason(&self, reason: impl Display) {
-        let mut reason = reason.to_string();
-        let end = (0..=REASON_BYTES_MAX).rfind(|at| reason.is_char_boundary(*at));
-        reason.truncate(end.unwrap_or(0));
+        let reason = truncated(reason.to_string());
         self.update_failure(|failure| failure.reason = Some(reason));
     }
 

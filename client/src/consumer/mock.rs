@@ -1,9 +1,11 @@
 //! Deliveries for an application's unit tests, which need no broker.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::client::{Failure, Settlement};
+use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_protocol::message::{self, MessageBlock};
 use bellwether_protocol::names::RoutingKey;
@@ -11,8 +13,10 @@ use parking_lot::Mutex;
 
 use super::delivery::RunMetadata;
 use super::inbox::Inbox;
-use super::{Delivery, Verdict};
+use super::pending_step::PendingStep;
+use super::{Delivery, Step, Verdict};
 use crate::Message;
+use crate::error::SettleError;
 
 /// What the code under test has done with a [`Delivery::mock`].
 #[derive(Clone, Debug, Default)]
@@ -23,6 +27,13 @@ struct Recorded {
     verdict: Option<Verdict>,
     reply: Option<Message>,
     failure: Failure,
+    published: Vec<Message>,
+    target: Option<Arc<dyn StepTarget>>,
+}
+
+/// Takes the messages of a mock delivery's step, all or none. The mock broker implements it.
+pub(crate) trait StepTarget: Send + Sync + Debug {
+    fn publish_all(&self, messages: &[Message]) -> Result<(), ErrorBody>;
 }
 
 impl Delivery {
@@ -78,6 +89,14 @@ impl MockOutcome {
         self.0.lock().reply.clone().map(|reply| Delivery::mock(reply).0)
     }
 
+    /// The messages of the [step](Delivery::finish) that has acked it, in order, as deliveries from
+    /// which to read them.
+    #[must_use]
+    pub fn published(&self) -> Vec<Delivery> {
+        let published = self.0.lock().published.clone();
+        published.into_iter().map(|message| Delivery::mock(message).0).collect()
+    }
+
     /// What the code has passed to [`Delivery::set_failure_reason`].
     #[must_use]
     pub fn failure_reason(&self) -> Option<String> {
@@ -88,6 +107,31 @@ impl MockOutcome {
     #[must_use]
     pub fn retry_delay(&self) -> Option<Duration> {
         self.0.lock().failure.retry_after_ms.map(Duration::from_millis)
+    }
+
+    pub(crate) fn send_steps_to(&self, target: Arc<dyn StepTarget>) {
+        self.0.lock().target = Some(target);
+    }
+
+    pub(super) fn record_step(
+        &self,
+        step: &Step,
+        pending: &PendingStep,
+    ) -> Result<(), SettleError> {
+        let mut recorded = self.0.lock();
+        let accepted = match (&pending.invalid, &recorded.target) {
+            (Some(error), _) => Err(error.clone()),
+            (None, Some(target)) => target.publish_all(&step.messages),
+            (None, None) => Ok(()),
+        };
+        if let Err(error) = accepted {
+            recorded.verdict = Some(Verdict::Requeue);
+            recorded.failure = pending.failure(&error.message);
+            return Err(SettleError::refused(&error));
+        }
+        recorded.verdict = Some(Verdict::Ack);
+        recorded.published.clone_from(&step.messages);
+        Ok(())
     }
 
     pub(super) fn record_failure(&self, failure: Failure) {

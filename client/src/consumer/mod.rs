@@ -5,15 +5,18 @@ mod delivery_order;
 mod disposition;
 mod driver;
 mod failure;
+mod handler_error;
 mod handler_limit;
 mod inbox;
 mod mock;
 mod mover;
 mod pace;
+mod pending_step;
 mod puller;
 mod ranges;
 mod responder;
 mod settles;
+mod step;
 mod unsettled;
 mod worker;
 
@@ -27,11 +30,14 @@ use bellwether_protocol::names::QueueName;
 use futures::Stream;
 
 pub use delivery::{Delivery, Settled};
+pub use handler_error::HandlerError;
 pub use handler_limit::HandlerLimit;
 pub use mock::MockOutcome;
+pub(crate) use mock::StepTarget;
 pub use mover::Mover;
 pub use puller::Puller;
 pub(crate) use responder::Responder;
+pub use step::Step;
 pub use worker::{Verdict, Worker, WorkerSummary};
 
 use crate::backoff::LoginRetries;
@@ -327,10 +333,7 @@ impl Consumer {
         to: impl AsRef<str>,
     ) -> Result<Settled, InvalidName> {
         let to = Some(QueueName::new(to)?);
-        Ok(self.settle_all(
-            &Disposition { settlement: Settlement::Move, to, failure: None },
-            deliveries,
-        ))
+        Ok(self.settle_all(&Disposition { to, ..Settlement::Move.into() }, deliveries))
     }
 
     /// Extends the ack deadline of all the deliveries or of none. See [`Delivery::extend`].

@@ -83,6 +83,7 @@ impl Mover {
             settlement: Settlement::Move,
             to: Some(QueueName::new(to)?),
             failure: None,
+            step: None,
         };
         let chosen: Ranges =
             offsets.into_iter().map(|offset| single_offset(Offset(offset))).collect();

@@ -14,6 +14,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bellwether_protocol::client::Settlement;
+use bellwether_protocol::error::ErrorBody;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -21,8 +22,8 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span};
 
-use super::{Consumer, Delivery, HandlerLimit, Settled};
-use crate::error::{ConsumeError, SettleError};
+use super::{Consumer, Delivery, HandlerError, HandlerLimit, Settled, Step};
+use crate::error::{CallError, ConsumeError, ErrorCode, SettleError};
 use crate::producer::as_own_sender;
 use crate::runtime::{FOREVER, Yielder};
 use crate::spans;
@@ -48,7 +49,7 @@ pub enum Verdict {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WorkerSummary {
-    /// Confirmed acks.
+    /// Confirmed acks, including steps.
     pub acked: u64,
     /// Confirmed requeues.
     pub requeued: u64,
@@ -195,6 +196,47 @@ impl<'a> Worker<'a> {
     // so the worker could not run inside `tokio::spawn`.
     pub async fn run<F: Future<Output = Verdict>>(
         self,
+        handler: impl FnMut(Arc<Delivery>) -> F,
+    ) -> Result<WorkerSummary, ConsumeError> {
+        self.run_handler(handler).await
+    }
+
+    /// Like [`run`](Self::run), for a stage of a pipeline. The handler returns a [`Step`], so its
+    /// results are published exactly once, together with the ack. The handler itself can still run
+    /// several times for one message.
+    ///
+    /// ```no_run
+    /// # use bellwether_client::{Client, HandlerError, Message, Step};
+    /// # async fn price(items: &[String]) -> std::io::Result<u64> { Ok(1_240) }
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let worker = client.consumer("orders").start().await?.worker().concurrency(16);
+    /// worker
+    ///     .run_steps(async |order| {
+    ///         let items: Vec<String> = order.decode().map_err(HandlerError::reject)?;
+    ///         let cents = price(&items).await?; // An error requeues the order.
+    ///         Ok(Step::ack().publish_to_queue("invoices", Message::json(&cents)?))
+    ///     })
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// A step that fails goes to [`on_settle_error`](Self::on_settle_error), and the worker goes on.
+    /// [`Delivery::finish`] says what becomes of its message.
+    ///
+    /// # Panics
+    /// As for [`run`](Self::run).
+    ///
+    /// # Errors
+    /// As for [`run`](Self::run). It also ends if the cluster does not support steps yet.
+    pub async fn run_steps<F: Future<Output = Result<Step, HandlerError>>>(
+        self,
+        handler: impl FnMut(Arc<Delivery>) -> F,
+    ) -> Result<WorkerSummary, ConsumeError> {
+        self.run_handler(handler).await
+    }
+
+    async fn run_handler<T: Into<Ending>, F: Future<Output = T>>(
+        self,
         mut handler: impl FnMut(Arc<Delivery>) -> F,
     ) -> Result<WorkerSummary, ConsumeError> {
         let Worker { mut consumer, concurrency, mut stop, on_settle_error, on_panic, .. } = self;
@@ -234,7 +276,12 @@ impl<'a> Worker<'a> {
                     ended = Some(Ok(()));
                 }
                 () = &mut cut_off, if ended.is_some() && !limits.shutdown.is_cancelled() => {}
-                () = confirms.next(), if !confirms.pending.is_empty() => {}
+                () = confirms.next(), if !confirms.pending.is_empty() => {
+                    if ended.is_none() && let Some(error) = confirms.unsupported.take() {
+                        consumer.inbox.stop();
+                        ended = Some(Err(CallError::Refused(error).into()));
+                    }
+                }
                 next = consumer.next(), if ended.is_none() && has_room => match next {
                     Some(Ok(delivery)) => {
                         let delivery = Arc::new(delivery);
@@ -284,14 +331,28 @@ struct Limits {
 /// How a handler has ended.
 enum Ending {
     Decided(Verdict),
+    Stepped(Step),
+    Failed(HandlerError),
     Panicked(Panic),
     /// The text names the limit.
     TimedOut(String),
 }
 
+impl From<Verdict> for Ending {
+    fn from(verdict: Verdict) -> Ending {
+        Ending::Decided(verdict)
+    }
+}
+
+impl From<Result<Step, HandlerError>> for Ending {
+    fn from(result: Result<Step, HandlerError>) -> Ending {
+        result.map_or_else(Ending::Failed, Ending::Stepped)
+    }
+}
+
 /// Awaits the future that a handler has returned, and records a failure in its span.
-async fn finish_handler(
-    started: Result<impl Future<Output = Verdict>, Panic>,
+async fn finish_handler<T: Into<Ending>>(
+    started: Result<impl Future<Output = T>, Panic>,
     span: Span,
     delivery: Arc<Delivery>,
     limits: &Limits,
@@ -302,7 +363,7 @@ async fn finish_handler(
             // Biased, so that a handler which never waits starts no timer.
             tokio::select! {
                 biased;
-                result = handler.catch_unwind() => result.map_or_else(Ending::Panicked, Ending::Decided),
+                result = handler.catch_unwind() => result.map_or_else(Ending::Panicked, T::into),
                 limit = limits.handler.reached() => {
                     Ending::TimedOut(format!("the handler did not finish within {limit:?}"))
                 }
@@ -314,7 +375,13 @@ async fn finish_handler(
         Err(panic) => Ending::Panicked(panic),
     };
     match &ending {
-        Ending::Decided(Verdict::Ack) => {}
+        Ending::Decided(Verdict::Ack) | Ending::Stepped(_) => {}
+        Ending::Failed(error) => {
+            tracing::warn!(offset = delivery.offset(), error = error.reason(), "a handler failed");
+            delivery.set_failure_reason(error.reason());
+            let kind = if error.is_reject() { "rejected" } else { "requeued" };
+            spans::fail(&span, kind, error.reason());
+        }
         Ending::Decided(Verdict::Requeue) => {
             spans::fail(&span, "requeued", "the handler requeued the message")
         }
@@ -342,17 +409,27 @@ struct Confirms<'a> {
     pending: VecDeque<(u64, Verdict, Settled)>,
     summary: WorkerSummary,
     on_error: SettleErrorCallback<'a>,
+    /// The refusal of a cluster that has no steps. Every further message would fail alike.
+    unsupported: Option<ErrorBody>,
 }
 
 impl<'a> Confirms<'a> {
     fn new(on_error: SettleErrorCallback<'a>) -> Confirms<'a> {
-        Confirms { pending: VecDeque::new(), summary: WorkerSummary::default(), on_error }
+        let summary = WorkerSummary::default();
+        Confirms { pending: VecDeque::new(), summary, on_error, unsupported: None }
     }
 
     /// Returns the handler's panic, if that is how it has ended.
     fn settle(&mut self, delivery: Arc<Delivery>, ending: Ending) -> Option<Panic> {
         let (verdict, panic) = match ending {
             Ending::Decided(verdict) => (verdict, None),
+            Ending::Stepped(step) => {
+                let settled = delivery.settle_step(&step);
+                self.pending.push_back((delivery.offset(), Verdict::Ack, settled));
+                return None;
+            }
+            Ending::Failed(error) if error.is_reject() => (Verdict::Reject, None),
+            Ending::Failed(_) => (Verdict::Requeue, None),
             Ending::Panicked(panic) => (Verdict::Requeue, Some(panic)),
             Ending::TimedOut(_) => {
                 self.summary.timed_out += 1;
@@ -383,6 +460,11 @@ impl<'a> Confirms<'a> {
             (Ok(()), Verdict::Reject) => self.summary.rejected += 1,
             (Err(error), _) => {
                 self.summary.unconfirmed += 1;
+                if let SettleError::Refused { code, message } = &error
+                    && *code == ErrorCode::UnsupportedVersion
+                {
+                    self.unsupported = Some(ErrorBody::not_done(*code, message.clone()));
+                }
                 (self.on_error)(*offset, error);
             }
         }

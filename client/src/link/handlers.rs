@@ -46,7 +46,7 @@ pub(crate) trait ConsumerHandler: Send + Sync + Debug {
     fn on_deliver(self: Arc<Self>, link: LinkId, deliver: Deliver) -> Result<(), String>;
 
     /// The broker confirmed the settle frames numbered up to `up_to`.
-    fn on_settled(&self, link: LinkId, handle: ConsumerHandle, up_to: u64);
+    fn on_settled(self: Arc<Self>, link: LinkId, handle: ConsumerHandle, up_to: u64);
 
     /// The broker reported a failure for settle frame `number`.
     fn on_settle_failed(

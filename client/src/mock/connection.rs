@@ -58,7 +58,9 @@ impl Connection {
                     }
                     ClientFrame::Heartbeat => self.send(&BrokerFrame::Heartbeat),
                     ClientFrame::Goodbye => return Ok(()),
-                    ClientFrame::UnreadableRequest { .. } | ClientFrame::Authenticate(_) => {
+                    ClientFrame::UnreadableRequest { .. }
+                    | ClientFrame::Authenticate(_)
+                    | ClientFrame::Step(_) => {
                         return Err("the client sent an unexpected frame".into());
                     }
                 }
@@ -127,9 +129,8 @@ impl Connection {
         messages: &MessageBlock,
     ) -> Result<(), Failure> {
         let producer = publish.producer;
-        if self.broker.0.lock().refused_keys.contains(routing_key.as_str()) {
-            let text = format!("the mock refuses messages to {routing_key}");
-            let error = ErrorBody::not_done(ErrorCode::AccessRefused, text);
+        let checked = self.broker.0.lock().check_key(routing_key.as_str());
+        if let Err(error) = checked {
             self.send(&BrokerFrame::PublishFailed { producer, range, error });
             return Ok(());
         }
@@ -189,5 +190,6 @@ fn welcome() -> Welcome {
         proof: None,
         keyed: true,
         schedules: true,
+        steps: true,
     }
 }

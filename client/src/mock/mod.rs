@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bellwether_protocol::client::{LoginData, LoginStart, PLAIN};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerId;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
+use crate::consumer::StepTarget;
 use crate::dialer::{Dialed, Dialer};
-use crate::{Client, Delivery, Message};
+use crate::{Client, Delivery, Message, MockOutcome};
 
 const BROKER: BrokerId = BrokerId(1);
 const PIPE_BYTES: usize = 64 * 1024;
@@ -35,7 +37,7 @@ struct Script {
 /// # Testing
 impl Client {
     /// A client for a unit test, which needs no broker. Its producers and [requests](Self::request)
-    /// work. Every other operation fails.
+    /// work, and so do the steps of a [`MockBroker::delivery`]. Every other operation fails.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -60,6 +62,14 @@ impl Client {
 }
 
 impl MockBroker {
+    /// Like [`Delivery::mock`], but the messages of its [step](Delivery::finish) count as
+    /// [`published`](Self::published), and can be [refused](Self::refuse).
+    pub fn delivery(&self, message: impl Into<Message>) -> (Delivery, MockOutcome) {
+        let (delivery, outcome) = Delivery::mock(message);
+        outcome.send_steps_to(Arc::new(self.clone()));
+        (delivery, outcome)
+    }
+
     /// The messages and requests that the mock has confirmed, in order, as deliveries from which
     /// to read them.
     #[must_use]
@@ -90,6 +100,27 @@ impl MockBroker {
     /// without permission.
     pub fn refuse(&self, routing_key: impl Into<String>) {
         self.0.lock().refused_keys.insert(routing_key.into());
+    }
+}
+
+impl Script {
+    fn check_key(&self, routing_key: &str) -> Result<(), ErrorBody> {
+        if self.refused_keys.contains(routing_key) {
+            let text = format!("the mock refuses messages to {routing_key}");
+            return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
+        }
+        Ok(())
+    }
+}
+
+impl StepTarget for MockBroker {
+    fn publish_all(&self, messages: &[Message]) -> Result<(), ErrorBody> {
+        let mut script = self.0.lock();
+        for key in messages.iter().filter_map(|message| message.routing_key.as_ref()) {
+            script.check_key(key.as_str())?;
+        }
+        script.published.extend_from_slice(messages);
+        Ok(())
     }
 }
 

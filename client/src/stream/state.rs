@@ -414,7 +414,7 @@ impl ConsumerHandler for Shared {
         Ok(())
     }
 
-    fn on_settled(&self, link: LinkId, consumer: ConsumerHandle, up_to: u64) {
+    fn on_settled(self: Arc<Self>, link: LinkId, consumer: ConsumerHandle, up_to: u64) {
         self.on_frame(link, consumer, |state| {
             state
                 .sent_acks

@@ -15,5 +15,6 @@ mod requests;
 mod rpc;
 mod runtimes;
 mod shared_producer;
+mod steps;
 mod support;
 mod worker;

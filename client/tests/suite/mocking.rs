@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_client::{Client, Delivery, Headers, Message, Outcome, Producer, Verdict};
+use bellwether_client::{Client, Delivery, Headers, Message, Outcome, Producer, Step, Verdict};
 
 use crate::support::soon;
 
@@ -51,4 +51,20 @@ async fn mock_takes_bulk_and_refuses_what_it_cannot_do() {
     assert_eq!(error.outcome(), Outcome::NotDone);
     assert!(error.to_string().contains("mock"), "{error}");
     soon("the close", client.close()).await.unwrap();
+}
+
+#[tokio::test]
+async fn mock_shows_all_messages_of_a_step_or_none() {
+    let (_client, broker) = Client::mock().await;
+    let step = Step::ack().publish_to_queue("invoices", "6 EUR").publish("audit", "priced", "17");
+    let (order, outcome) = broker.delivery("apples");
+    order.finish(step.clone()).await.unwrap();
+    assert_eq!((outcome.verdict(), outcome.published().len()), (Some(Verdict::Ack), 2));
+    assert_eq!(broker.published_to("priced")[0].exchange(), "audit");
+
+    broker.refuse("priced");
+    let (order, outcome) = broker.delivery("apples");
+    assert_eq!(order.finish(step).await.unwrap_err().outcome(), Outcome::NotDone);
+    assert_eq!((outcome.verdict(), outcome.published().len()), (Some(Verdict::Requeue), 0));
+    assert_eq!(broker.published_to("invoices").len(), 1);
 }

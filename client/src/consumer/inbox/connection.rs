@@ -2,8 +2,9 @@
 //! supplies settle frames to the writer.
 
 use std::sync::Arc;
+use std::task::Waker;
 
-use bellwether_protocol::client::{ClientFrame, Deliver, DeliveredRun, Settle};
+use bellwether_protocol::client::{ClientFrame, Deliver, DeliveredRun, Settle, Step};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::frame::Frame;
 use bellwether_protocol::ids::{ConsumerHandle, Epoch};
@@ -81,13 +82,16 @@ impl Inbox {
         }
     }
 
-    pub(crate) fn on_settled(&self, link: LinkId, handle: ConsumerHandle, up_to: u64) {
+    pub(crate) fn on_settled(self: &Arc<Self>, link: LinkId, handle: ConsumerHandle, up_to: u64) {
         let mut wake = Vec::new();
         let mut state = self.state.lock();
         if state.is_attached(link, handle) {
             state.settles.on_settled(up_to, &mut wake);
         }
+        // Steps may have been held back.
+        let line = state.link_to_schedule();
         self.unlock_and_wake(state, wake);
+        self.schedule_write(line);
     }
 
     pub(crate) fn on_settle_failed(
@@ -166,6 +170,25 @@ impl FrameSource for Inbox {
                 *queued = false;
                 return false;
             };
+            if let Some(step) = &order.disposition.step {
+                if let Some(error) = step.refusal(attachment.link.welcome()) {
+                    let mut wake = Vec::new();
+                    settles.on_failed(order.number, SettleError::refused(&error), &mut wake);
+                    wake.into_iter().for_each(Waker::wake);
+                    continue;
+                }
+                ClientFrame::Step(Step {
+                    consumer: attachment.handle,
+                    number: order.number,
+                    epoch,
+                    ranges: order.ranges,
+                    publishes: step.publishes.clone(),
+                    timeout_ms: step.remaining_ms(),
+                    take_backs: Some(order.revocations),
+                })
+                .encode(out);
+                continue;
+            }
             ClientFrame::Settle(Settle {
                 consumer: attachment.handle,
                 number: order.number,

@@ -17,8 +17,8 @@ impl ConsumerHandler for Inbox {
         Inbox::on_deliver(&self, link, deliver)
     }
 
-    fn on_settled(&self, link: LinkId, handle: ConsumerHandle, up_to: u64) {
-        Inbox::on_settled(self, link, handle, up_to);
+    fn on_settled(self: Arc<Self>, link: LinkId, handle: ConsumerHandle, up_to: u64) {
+        Inbox::on_settled(&self, link, handle, up_to);
     }
 
     fn on_settle_failed(

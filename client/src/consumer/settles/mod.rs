@@ -20,6 +20,9 @@ const RANGES_MAX: usize = 4096;
 /// The maximum number of open batches. Each failure with a reason of its own needs one.
 const FILLING_MAX: usize = 16;
 
+/// A step is held back while the unanswered steps before it have this many bytes.
+const STEP_BYTES_IN_FLIGHT_MAX: u64 = 8 * 1024 * 1024;
+
 /// A requeue with a failure was sent without a response.
 const LEADER_LOST_AFTER_FAILURE: &str = "the leader was lost before it responded; the message is \
     requeued, but perhaps without its reason and its delay";
@@ -30,6 +33,9 @@ const LEADER_LOST_AFTER_SEND: &str = "the leader was lost before it responded, a
 /// A move was sent without a response, and the next leader did not let this consumer resend it.
 const LEADER_LOST_AFTER_MOVE: &str = "the leader was lost before it confirmed the move; a message \
     that has left the queue may have been moved, or removed by another consumer";
+/// A step was sent without a response, and the next leader did not let this consumer resend it.
+const LEADER_LOST_AFTER_STEP: &str = "the leader was lost before it confirmed the step; either a \
+    step or an ack of this message took effect, or the message is redelivered";
 /// A settle was not yet sent, and the next leader did not let this consumer keep the message.
 const LEADER_LOST_BEFORE_SEND: &str =
     "the leader was lost, and another consumer has the message or will get it";
@@ -56,6 +62,8 @@ pub(crate) struct SettleFrame {
 pub(crate) struct Settles {
     /// The number of tickets issued.
     issued: u64,
+    /// The size of all steps that were given a ticket.
+    step_bytes: u64,
     /// Tickets issued before this attachment, whose frame numbers start at 1.
     before: u64,
     /// The number of revocations on this attachment.
@@ -104,6 +112,8 @@ struct PendingSettle {
     late: bool,
     /// The messages that it removes from the queue. A requeue removes none.
     removed: u64,
+    /// [`Settles::step_bytes`] before this ticket.
+    step_bytes_before: u64,
     receipts: u32,
     wakers: Vec<Waker>,
 }
@@ -153,7 +163,10 @@ impl Settles {
             ranges.len() < RANGES_MAX
                 && (!is_bounded || ranges.count() + range.count() <= disposition.messages_max())
         };
-        let at = match self.filling.iter().position(|frame| frame.disposition == disposition) {
+        // Two equal steps in one frame would publish their messages only once.
+        let can_join =
+            |frame: &SettleBatch| disposition.step.is_none() && frame.disposition == disposition;
+        let at = match self.filling.iter().position(can_join) {
             Some(at) if has_room(&self.filling[at].ranges) => at,
             None if self.filling.len() < FILLING_MAX => self.open_batch(disposition),
             Some(_) | None => {
@@ -184,7 +197,9 @@ impl Settles {
     fn open_batch(&mut self, disposition: Disposition) -> usize {
         self.issued += 1;
         let ticket = Ticket(self.issued);
-        self.open.push_back(PendingSettle::default());
+        let step_bytes_before = self.step_bytes;
+        self.step_bytes += disposition.step.as_ref().map_or(0, |step| step.bytes as u64);
+        self.open.push_back(PendingSettle { step_bytes_before, ..PendingSettle::default() });
         let ranges = Ranges::default();
         self.filling.push(SettleBatch {
             ticket,
@@ -258,6 +273,12 @@ impl Settles {
         if self.sealed.is_empty() {
             self.sealed.extend(self.filling.drain(..));
         }
+        let next = self.sealed.front()?;
+        if next.disposition.step.is_some()
+            && self.step_bytes_in_flight_before(next.ticket) >= STEP_BYTES_IN_FLIGHT_MAX
+        {
+            return None;
+        }
         let frame = self.sealed.pop_front()?;
         let ranges = frame.ranges.into_vec();
         if let Some(open) = self.open_mut(frame.ticket) {
@@ -269,6 +290,14 @@ impl Settles {
             ranges,
             revocations: frame.revocations,
         })
+    }
+
+    fn step_bytes_in_flight_before(&self, ticket: Ticket) -> u64 {
+        let index = ticket.0.saturating_sub(self.lowest().0) as usize;
+        match (self.open.front(), self.open.get(index)) {
+            (Some(oldest), Some(own)) => own.step_bytes_before - oldest.step_bytes_before,
+            _ => 0,
+        }
     }
 
     /// Marks this attachment's frames up to `up_to` as committed, except those that failed or are
@@ -292,11 +321,12 @@ impl Settles {
     /// Fails one frame of this attachment, as not done or unknown.
     pub(crate) fn on_failed(&mut self, number: u64, error: SettleError, wake: &mut Vec<Waker>) {
         let ticket = Ticket(self.before.saturating_add(number));
-        let is_refused = matches!(error, SettleError::Refused { .. });
         // The application has given these messages up, so nothing else would requeue them.
-        let instead = match self.open_mut(ticket).map(|open| &open.progress) {
-            Some(Progress::Sent(disposition, ranges)) if is_refused => {
-                disposition.without_delay().map(|plain| (plain, ranges.clone()))
+        let instead = match self.open_mut(ticket).map(|open| (&open.progress, open.late)) {
+            // The message of a late step was revoked, and may be held as a new delivery.
+            Some((Progress::Sent(disposition, _), true)) if disposition.step.is_some() => None,
+            Some((Progress::Sent(disposition, ranges), _)) => {
+                disposition.after_failure(&error).map(|plain| (plain, ranges.clone()))
             }
             _ => None,
         };
@@ -424,15 +454,18 @@ impl Settles {
             .map(OffsetRange::count)
             .sum();
         // That a message is gone does not show that it reached the target of a move: another
-        // consumer may have settled it, or it may have expired (guarantee G11).
-        let is_move = disposition.settlement == Settlement::Move;
-        let settled = if is_move { 0 } else { settled };
+        // consumer may have settled it, or it may have expired (guarantee G11). The same holds for
+        // the messages of a step.
+        let (settled, why) = match (disposition.settlement, &disposition.step) {
+            (Settlement::Move, _) => (0, LEADER_LOST_AFTER_MOVE),
+            (_, Some(_)) => (0, LEADER_LOST_AFTER_STEP),
+            (_, None) => (settled, LEADER_LOST_AFTER_SEND),
+        };
         let lost = ranges.count().saturating_sub(held.count() + settled);
         if lost > 0 {
             // The previous leader may still have applied the settle. The claim may have been
             // truncated, or the new leader may have ignored a claim that predates an unclean
             // election.
-            let why = if is_move { LEADER_LOST_AFTER_MOVE } else { LEADER_LOST_AFTER_SEND };
             let error = match sent {
                 true => SettleError::Unsettled { message: why.to_owned() },
                 false => {
