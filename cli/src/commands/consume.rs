@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::exec::Worker;
+use super::forward::{ForwardArgs, Forwarder};
 use super::sink::{Line, Sink, SinkArgs};
 use super::{ClientArgs, outage, waiting};
 use crate::outcome::Failure;
@@ -75,6 +76,8 @@ pub struct ConsumeArgs {
     /// [default: the queue's consumer timeout, if it has one]
     #[arg(long, value_name = "TIME", requires = "exec")]
     exec_timeout: Option<DurationArg>,
+    #[command(flatten)]
+    forward: ForwardArgs,
     /// Exit after N messages, waiting for them if necessary
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
@@ -120,6 +123,10 @@ pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
         // the reply handles the request, and must not wait for a reader of the output.
         false => Sink::Unchecked,
     };
+    let forwarder = tokio::select! {
+        started = Forwarder::start(&client, &args.forward, args.follow) => started?,
+        () = signals.next() => return interrupted(),
+    };
     let consumer = start_consumer(&client, &args, prefetch(&args, &sink));
     let mut consumer = tokio::select! {
         started = consumer => started?,
@@ -132,7 +139,8 @@ pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
         None => progress::bar(&progress::multi_bar(), "received", args.count),
     };
     let settles = SettleTracker::start();
-    let mut writer = Writer { args: &args, queue, received: 0, bar, sink, unwritten: Vec::new() };
+    let mut writer =
+        Writer { args: &args, queue, received: 0, bar, sink, forwarder, unwritten: Vec::new() };
     let consumed = tokio::select! {
         consumed = writer.consume(&client, &mut consumer, &settles) => consumed,
         () = signals.next() => interrupted(),
@@ -142,7 +150,8 @@ pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
         consumer.stop_and_release(writer.unwritten);
     }
     consumer.close().await;
-    match (consumed, settles.finish().await) {
+    let forwarded = writer.forwarder.map_or(Ok(()), Forwarder::finish);
+    match (consumed, settles.finish().await.and(forwarded)) {
         // An unknown ack outcome takes precedence over the reason that consuming stopped.
         (_, Err(Failure::Unknown(text))) => Err(Failure::Unknown(text)),
         (consumed, verdict) => consumed.and(verdict),
@@ -217,6 +226,7 @@ struct Writer<'a> {
     received: u64,
     bar: ProgressBar,
     sink: Sink,
+    forwarder: Option<Forwarder<'a>>,
     /// The deliveries that the sink has yet to take. They are released at the end.
     unwritten: Vec<Delivery>,
 }
@@ -231,13 +241,20 @@ impl Writer<'_> {
         let args = self.args;
         let limit = consumer.handler_limit(args.exec_timeout.map(|time| time.0));
         let mut worker = args.exec.as_deref().map(|exec| Worker::new(exec, args.follow, limit));
+        if let Some(worker) = worker.as_mut().filter(|_| self.forwarder.is_some()) {
+            worker.capture_output();
+        }
         while self.left() > 0 {
             let batch = if let Some(worker) = &mut worker {
-                let Some(batch) = self.batch(client, consumer).await? else { return Ok(()) };
-                let succeeded = worker.process(&batch[0], &self.input(&batch[0])).await;
-                if !matches!(succeeded, Ok(true)) {
+                let Some(mut batch) = self.batch(client, consumer).await? else { return Ok(()) };
+                let processed = worker.process(&batch[0], &self.input(&batch[0])).await;
+                let Ok(Some(output)) = processed else {
                     settles.track(consumer.requeue_all(batch)).await;
-                    succeeded?;
+                    processed?;
+                    continue;
+                };
+                if let Some(forwarder) = &mut self.forwarder {
+                    self.received += u64::from(forwarder.forward(batch.remove(0), output).await?);
                     continue;
                 }
                 batch

@@ -6,9 +6,11 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bellwether_client::{Delivery, HandlerLimit};
+use bellwether_protocol::message::MESSAGE_BYTES_MAX;
+use bytes::Bytes;
 use rustix::process::Signal;
-use tokio::io::AsyncWriteExt as _;
-use tokio::process::{Child, Command};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{Child, ChildStdout, Command};
 
 use super::error_tail::ErrorTail;
 use crate::descendants::Family;
@@ -28,31 +30,44 @@ pub struct Worker<'a> {
     command: &'a str,
     follow: bool,
     limit: HandlerLimit,
+    captures_output: bool,
     failures: u32,
 }
 
 impl<'a> Worker<'a> {
     pub fn new(command: &'a str, follow: bool, limit: HandlerLimit) -> Worker<'a> {
-        Worker { command, follow, limit, failures: 0 }
+        Worker { command, follow, limit, captures_output: false, failures: 0 }
     }
 
-    /// Runs the command on one message, and returns whether it succeeded. The delivery gets the
-    /// reason of a failure. A failure returns only after a pause, because the requeued message comes
-    /// back at once.
+    /// Makes [`Worker::process`] return the command's standard output, instead of passing it on.
+    pub fn capture_output(&mut self) {
+        self.captures_output = true;
+    }
+
+    /// Runs the command on one message. Returns its captured output, or `None` if it failed. The
+    /// delivery gets the reason of a failure. A failure returns only after a pause, because the
+    /// requeued message comes back at once.
     ///
     /// # Errors
     /// If the command cannot start or keeps failing. The caller must requeue the message.
-    pub async fn process(&mut self, delivery: &Delivery, input: &[u8]) -> Result<bool, Failure> {
+    pub async fn process(
+        &mut self,
+        delivery: &Delivery,
+        input: &[u8],
+    ) -> Result<Option<Bytes>, Failure> {
         let errors = ErrorTail::default();
-        let ending = run(self.command, input, &self.limit, &errors).await.map_err(|error| {
+        let ending = run(self, input, &errors).await.map_err(|error| {
             Failure::NotDone(format!("cannot run the --exec command with /bin/sh: {error}"))
         })?;
         let (code, status) = match ending {
-            Ending::Exited(status) if status.success() => {
-                self.failures = 0;
-                return Ok(true);
+            Ending::Exited(_, output) if output.len() > MESSAGE_BYTES_MAX => {
+                (None, format!("more than {MESSAGE_BYTES_MAX} bytes of output"))
             }
-            Ending::Exited(status) => match status.code() {
+            Ending::Exited(status, output) if status.success() => {
+                self.failures = 0;
+                return Ok(Some(output));
+            }
+            Ending::Exited(status, _) => match status.code() {
                 Some(code) => (Some(code), format!("exit code {code}")),
                 None => (None, status.to_string()),
             },
@@ -79,28 +94,31 @@ impl<'a> Worker<'a> {
             PAUSE_MIN.saturating_mul(2_u32.saturating_pow(self.failures - 1)).min(PAUSE_MAX);
         eprintln!("warning: the --exec command failed ({status}); requeueing in {pause:?}");
         tokio::time::sleep(pause).await;
-        Ok(false)
+        Ok(None)
     }
 }
 
 enum Ending {
-    Exited(ExitStatus),
+    Exited(ExitStatus, Bytes),
     TimedOut(Duration),
 }
 
-/// Runs `command` with `input` on its standard input. Dropping the future kills the shell.
-async fn run(
-    command: &str,
-    input: &[u8],
-    limit: &HandlerLimit,
-    errors: &ErrorTail,
-) -> io::Result<Ending> {
+/// Runs the command with `input` on its standard input. Dropping the future kills the shell.
+async fn run(worker: &Worker<'_>, input: &[u8], errors: &ErrorTail) -> io::Result<Ending> {
+    let Worker { command, limit, .. } = worker;
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", command]).stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    shell.args(["-c", *command]).stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    if worker.captures_output {
+        shell.stdout(Stdio::piped());
+    }
     let (mut child, mut family) = Family::spawn(&mut shell)?;
+    let output = read_output(child.stdout.take());
     let forwarded = errors.forward(child.stderr.take().expect("standard error is piped"));
     let ending = tokio::select! {
-        status = feed(&mut child, input) => Ending::Exited(status?),
+        ended = futures::future::try_join(feed(&mut child, input), output) => {
+            let (status, output) = ended?;
+            Ending::Exited(status, output)
+        }
         limit = limit.reached() => Ending::TimedOut(limit),
     };
     if let Ending::TimedOut(_) = ending {
@@ -128,4 +146,13 @@ async fn feed(child: &mut Child, input: &[u8]) -> io::Result<ExitStatus> {
     }
     drop(stdin);
     child.wait().await
+}
+
+/// Reads to the end, or to one byte beyond the limit. The closed pipe then ends the writer.
+async fn read_output(stdout: Option<ChildStdout>) -> io::Result<Bytes> {
+    let mut output = Vec::new();
+    if let Some(stdout) = stdout {
+        stdout.take(MESSAGE_BYTES_MAX as u64 + 1).read_to_end(&mut output).await?;
+    }
+    Ok(output.into())
 }

@@ -25,6 +25,7 @@ mod exec;
 pub mod explain;
 pub mod explain_login;
 mod finalize_upgrade;
+mod forward;
 pub mod get;
 mod groups;
 pub mod health;
