@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use amqp::AmqpSpec;
-pub use background::{GROUP_HEADER, HeldBy, STREAM_AGE, STREAM_BYTES, Workload};
+pub use background::{GROUP_HEADER, HeldBy, Pipeline, STREAM_AGE, STREAM_BYTES, Workload};
 pub use consume::ConsumerSpec;
 pub use mqtt::MqttSpec;
 pub use partitions::{PARTITIONS, PartitionsSpec};

@@ -16,6 +16,7 @@ mod memory;
 mod mqtt;
 mod outage;
 mod phases;
+mod pipeline;
 mod rolling;
 mod scheduled;
 mod stream_protocol;
@@ -76,6 +77,8 @@ enum Trial {
     Scheduled(scheduled::Options),
     /// Message groups: throughput, and memory and failover time with a backlog in many groups
     Groups(groups::Options),
+    /// A pipeline stage: in steps, by publish, confirm and ack, and that way on RabbitMQ
+    Pipeline(pipeline::Options),
     /// Streams: publish and read rates, and memory, restart and seek time at ten times the size
     Streams(streams::Options),
     /// Publish and replay rates over the stream protocol, beside RabbitMQ
@@ -104,9 +107,11 @@ fn main() -> Result<ExitCode> {
     let options = Options::parse();
     // One client, or thousands of small ones, cost the least CPU time on one thread.
     let mut builder = match options.trial {
-        Trial::Amqp10(_) | Trial::Mqtt(_) | Trial::MqttFleet | Trial::StreamProtocol(_) => {
-            tokio::runtime::Builder::new_current_thread()
-        }
+        Trial::Amqp10(_)
+        | Trial::Mqtt(_)
+        | Trial::MqttFleet
+        | Trial::Pipeline(_)
+        | Trial::StreamProtocol(_) => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = builder.enable_all().build()?;
@@ -130,6 +135,7 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::StreamProtocol(options) => {
             return stream_protocol::run(options, dir.as_deref()).await;
         }
+        Trial::Pipeline(options) => return pipeline::run(options, dir.as_deref()).await,
         Trial::Mqtt(options) => return mqtt::run(options, dir.as_deref()).await,
         Trial::MqttFleet => return mqtt::fleet::run().await.map(|()| true),
         _ => {}
@@ -161,6 +167,7 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         }
         Trial::Amqp10(_)
         | Trial::Degraded(_)
+        | Trial::Pipeline(_)
         | Trial::StreamProtocol(_)
         | Trial::Mqtt(_)
         | Trial::MqttFleet => {

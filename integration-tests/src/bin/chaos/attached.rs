@@ -87,6 +87,7 @@ pub async fn run(
         small: false,
         held: Vec::new(),
         streams: None,
+        pipeline: None,
     };
     scenario.declare(&driver).await?;
     let mut producers = scenario.producers(options.rate, options.size);

@@ -105,6 +105,9 @@ pub struct Options {
     /// Runs no partitioned stream and no stream protocol
     #[arg(long, conflicts_with = "only")]
     pub without_partitions: bool,
+    /// Runs no pipeline of steps
+    #[arg(long, conflicts_with = "only")]
+    pub without_pipeline: bool,
     /// Runs one workload only
     #[arg(long, value_enum, conflicts_with_all = ["without_amqp", "without_resends", "only_mqtt", "attach"])]
     pub only: Option<Only>,
@@ -125,6 +128,8 @@ pub enum Only {
     Resends,
     /// Groups whose members join and die on a partitioned stream
     Partitions,
+    /// Three stages that pass messages on in steps, and whose workers are killed
+    Pipeline,
 }
 
 impl Options {

@@ -9,7 +9,7 @@ use bellwether_integration_tests::binary;
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::faults::{FaultKind, Plan};
-use bellwether_integration_tests::load::{Load, MqttSpec, PartitionsSpec};
+use bellwether_integration_tests::load::{Load, MqttSpec, PartitionsSpec, Workload};
 use bellwether_integration_tests::preload::Syncs;
 use bellwether_integration_tests::rebuild;
 use bellwether_integration_tests::recorder::Recorder;
@@ -73,6 +73,7 @@ async fn execute(
         small: options.small && !options.only_mqtt,
         held: Vec::new(),
         streams: None,
+        pipeline: None,
     };
     let cluster = start_cluster(options, dir).await?;
     let load = start_load(&cluster, &mut scenario, options, Arc::clone(&recorder)).await?;
@@ -118,7 +119,7 @@ async fn execute(
 async fn start_load(
     cluster: &Cluster,
     scenario: &mut Scenario,
-    &Options { rate, size, lagging_subscribers, .. }: &Options,
+    &Options { rate, size, lagging_subscribers, without_pipeline, .. }: &Options,
     recorder: Arc<Recorder>,
 ) -> Result<Load> {
     let (reach, endpoints) = (cluster.reach(), cluster.mqtt_endpoints());
@@ -143,6 +144,11 @@ async fn start_load(
     if let Some(only) = scenario.only {
         let load = Load::start(&reach, recorder, &[], Vec::new()).await?;
         return match only {
+            Only::Pipeline => {
+                scenario.add_pipeline(&cluster.driver().await?).await?;
+                let pipeline = scenario.pipeline.clone().context("this binary has no steps")?;
+                load.and(Workload::Pipeline(pipeline), scenario.seed).await
+            }
             Only::Partitions => load.and_partitions(partitions).await,
             Only::Resends => load.and_resends(cluster.amqp_endpoints(), &resent, rate, size).await,
         };
@@ -154,6 +160,9 @@ async fn start_load(
     }
     scenario.add_held_messages(&cluster.driver().await?).await?;
     scenario.add_streams(&cluster.driver().await?).await?;
+    if !without_pipeline {
+        scenario.add_pipeline(&cluster.driver().await?).await?;
+    }
     let producers = scenario.producers(rate, size);
     let mut load = Load::start(&reach, recorder, &scenario.queues(), producers).await?;
     if scenario.mqtt {

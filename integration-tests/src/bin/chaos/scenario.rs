@@ -10,6 +10,7 @@
 mod amqp;
 mod background;
 mod held;
+mod pipeline;
 mod stream;
 
 use std::time::Duration;
@@ -21,7 +22,7 @@ use bellwether_client::{
 };
 use bellwether_integration_tests::driver::Driver;
 use bellwether_integration_tests::load::{
-    ConsumerSpec, HeldBy, PARTITIONS, ProducerSpec, QueueSpec, Removal,
+    ConsumerSpec, HeldBy, PARTITIONS, Pipeline, ProducerSpec, QueueSpec, Removal,
 };
 use bellwether_protocol::topic_log;
 
@@ -81,6 +82,8 @@ pub struct Scenario {
     pub held: Vec<HeldBy>,
     /// The streams with a size limit and with an age limit: see [`Scenario::add_streams`].
     pub streams: Option<[String; 2]>,
+    /// See [`Scenario::add_pipeline`].
+    pub pipeline: Option<Pipeline>,
 }
 
 impl Scenario {
@@ -110,11 +113,16 @@ impl Scenario {
         (0..PARTITIONS).map(|index| format!("{}-{index}", self.partitioned_stream())).collect()
     }
 
+    fn pipeline_queues(&self) -> Vec<String> {
+        self.pipeline.iter().flat_map(Pipeline::queues).collect()
+    }
+
     /// The names of all queues.
     pub fn queue_names(&self) -> Vec<String> {
         if let Some(only) = self.only {
             return match only {
                 Only::Partitions => self.partition_names(),
+                Only::Pipeline => self.pipeline_queues(),
                 Only::Resends => self.resent_queues().to_vec(),
             };
         }
@@ -137,7 +145,8 @@ impl Scenario {
         if self.only_mqtt {
             return mqtt;
         }
-        [self.permanent_queues(), vec![self.reborn()], amqp, held, streams, mqtt].concat()
+        let pipeline = self.pipeline_queues();
+        [self.permanent_queues(), vec![self.reborn()], amqp, held, streams, pipeline, mqtt].concat()
     }
 
     /// The queues whose data the corruption faults may choose. They are never deleted.
@@ -147,6 +156,7 @@ impl Scenario {
             permanent.contains(name)
                 || self.resent_queues().contains(name)
                 || self.partition_names().contains(name)
+                || self.pipeline_queues().contains(name)
                 || name == topic_log::QUEUE
         });
         names

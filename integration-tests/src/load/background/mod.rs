@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use aging_stream::STREAM_AGE;
-pub use held::{GROUP_HEADER, HeldBy};
+pub use held::{GROUP_HEADER, HeldBy, Pipeline};
 pub use stream::STREAM_BYTES;
 
 use super::{ConsumerSpec, ProducerSpec};
@@ -49,6 +49,8 @@ pub enum Workload {
     Untouched { queue: usize },
     /// Publishes and consumes scheduled or grouped messages.
     Held(HeldBy),
+    /// Passes messages through three stages in steps, and kills their workers.
+    Pipeline(Pipeline),
     /// Publishes to this stream and reads it.
     Stream(String),
     /// Publishes to this stream, which has an age limit, and watches its retention.
@@ -93,6 +95,7 @@ impl Runner {
             Workload::Rules { queue, in_use } => self.run_policy_changes(queue, &in_use).await,
             Workload::Untouched { queue } => self.watch_untouched(queue).await,
             Workload::Held(held) => self.run_held(&held).await,
+            Workload::Pipeline(pipeline) => self.run_pipeline(&pipeline).await,
             Workload::Stream(stream) => self.run_stream(stream).await,
             Workload::AgingStream(stream) => self.run_aging_stream(stream).await,
             Workload::ReplyQueues { name, producer } => {

@@ -58,6 +58,7 @@ impl Scenario {
         if let Some([sized, aging]) = self.streams.clone() {
             workloads.extend([Workload::Stream(sized), Workload::AgingStream(aging)]);
         }
+        workloads.extend(self.pipeline.clone().map(Workload::Pipeline));
         workloads
     }
 

@@ -2,6 +2,7 @@
 //! message of their group is acked. One producer feeds queues that have several consumers each.
 
 mod history;
+mod pipeline;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::history::History;
+pub use self::pipeline::Pipeline;
 use super::{RETRY_DELAY, Runner};
 use crate::checker::MessageId;
 use crate::driver::{Driver, Reach};
