@@ -38,6 +38,8 @@ const DIGESTED: &str = "@sha256:";
 const DEAD_LETTERS: &str = "@dead/";
 /// Prefix of the producer that moves messages out of a queue, followed by the queue id.
 const MOVED: &str = "@moved/";
+/// Prefix of the producer that sends the messages of a queue's steps, followed by the queue id.
+const STEPS: &str = "@step/";
 
 impl ProducerName {
     /// The producer name for `queue`'s dead letters. No client's producer name has this prefix.
@@ -65,11 +67,36 @@ impl ProducerName {
     pub fn is_of_moved(&self) -> bool {
         self.as_str().starts_with(MOVED)
     }
+
+    /// The producer name for the messages that the steps of `queue`'s consumers publish.
+    #[must_use]
+    pub fn of_steps(queue: QueueId) -> ProducerName {
+        ProducerName::new(format!("{STEPS}{queue}"))
+            .expect("short enough, without control characters")
+    }
+
+    /// Whether this is the producer name for the messages of steps.
+    #[must_use]
+    pub fn is_of_steps(&self) -> bool {
+        self.as_str().starts_with(STEPS)
+    }
+
+    /// Whether this is [`ProducerName::of_steps`] of `queue`.
+    #[must_use]
+    pub fn is_of_steps_in(&self, queue: QueueId) -> bool {
+        self.is_of_steps() && *self == ProducerName::of_steps(queue)
+    }
+
+    /// Whether the producer is a queue, which sends dead letters, moved messages or those of steps.
+    #[must_use]
+    pub fn is_of_transfers(&self) -> bool {
+        self.is_of_dead_letters() || self.is_of_moved() || self.is_of_steps()
+    }
 }
 
 impl ProducerName {
     /// The owner prefix written by [`ProducerName::owned_by`], such as `@7:billing/`. Hashed names,
-    /// dead-letter producers and move producers each share one owner. Anonymous clients share the
+    /// and the producers of each kind of transfer, share one owner. Anonymous clients share the
     /// empty owner.
     #[must_use]
     pub fn owner(&self) -> &str {
@@ -82,6 +109,9 @@ impl ProducerName {
         }
         if self.is_of_moved() {
             return MOVED;
+        }
+        if self.is_of_steps() {
+            return STEPS;
         }
         owner_of(name).unwrap_or("")
     }

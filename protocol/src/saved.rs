@@ -102,6 +102,8 @@ pub enum DepartureReason {
     Rejected,
     /// A consumer moved them.
     Moved,
+    /// A step published them. They were never messages of this queue.
+    Step,
 }
 
 impl SavedPage {
@@ -193,7 +195,7 @@ wire_struct!(SavedState {
 });
 wire_struct!(Departure { reason, targets, time_ms, is_stored });
 wire_enum!(DepartureReason "departure reason" {
-    Expired = 1, Undeliverable = 2, Dropped = 3, Rejected = 4, Moved = 5,
+    Expired = 1, Undeliverable = 2, Dropped = 3, Rejected = 4, Moved = 5, Step = 6,
 });
 
 impl Wire for SavedPage {

@@ -166,6 +166,7 @@ fn enqueue(time: u32, messages: MessageBlock) -> Record {
         messages,
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     })
 }
 

@@ -131,6 +131,7 @@ fn messages(first: u64, count: u64) -> Record {
         messages: MessageBlock::from_messages(bodies),
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     })
 }
 

@@ -159,7 +159,7 @@ async fn placement_of(client: &Client, name: &QueueName) -> Option<Placement> {
     tokio::time::timeout(COUNTS_TIMEOUT, reading).await.ok()?.ok()
 }
 
-fn counted_rows(counts: &QueueCounts) -> [(&'static str, String); 14] {
+fn counted_rows(counts: &QueueCounts) -> [(&'static str, String); 15] {
     let ready = match counts.delayed {
         0 => grouped(counts.ready),
         later => {
@@ -179,7 +179,8 @@ fn counted_rows(counts: &QueueCounts) -> [(&'static str, String); 14] {
         ("undeliverable", grouped(counts.undeliverable)),
         ("dropped", grouped(counts.dropped)),
         ("dead-lettered", grouped(counts.dead_lettered)),
-        ("dead letters pending", grouped(counts.dead_letters_waiting)),
+        ("dead letters pending", grouped(counts.pending_dead_letters())),
+        ("step messages pending", grouped(counts.step_messages)),
         ("enqueued", grouped(counts.enqueued)),
         ("consumers", grouped(u64::from(counts.consumers))),
         (
@@ -243,6 +244,7 @@ fn counts_json(counts: &QueueCounts) -> Value {
         "dropped": counts.dropped,
         "dead_lettered": counts.dead_lettered,
         "dead_letters_waiting": counts.dead_letters_waiting,
+        "step_messages": counts.step_messages,
         "consumers": counts.consumers,
         "delayed": counts.delayed,
         "bytes": bytes(counts),

@@ -369,7 +369,7 @@ impl<'a, S: Supervisor> Transfer<'a, S> {
 
 /// The messages and dead letters of `source` that have yet to reach their targets.
 pub async fn in_transit(client: &Client, source: &QueueName) -> Result<u64, QueryError> {
-    match client.describe(source).await?.counts.dead_letters_waiting {
+    match client.describe(source).await?.counts.pending_dead_letters() {
         0 => Ok(0),
         waiting => Ok(waiting.saturating_sub(kept::count(client, source).await?)),
     }

@@ -77,6 +77,7 @@
  * @property {number} [dead_letters_dropped] By the current leader.
  * @property {boolean} tainted An unclean leader election may have lost messages.
  * @property {Figure} [messages_dlx] Dead letters and moved messages that have not arrived yet.
+ * @property {Figure} [step_messages] Messages of pipeline steps that are on their way.
  * @property {boolean} auto_delete
  * @property {Arguments} arguments
  * @property {string | null} [policy]

@@ -34,6 +34,8 @@ pub enum ClientFrame {
     Publish(Publish),
     /// Settles deliveries.
     Settle(Settle),
+    /// Acks deliveries and publishes messages, both or neither.
+    Step(super::Step),
     /// Keeps an idle connection alive.
     Heartbeat,
     /// The client is disconnecting. The broker requeues its unsettled messages and closes the
@@ -216,6 +218,8 @@ pub struct Welcome {
     pub keyed: bool,
     /// Whether the broker honours a message's [`Schedule`](crate::message::Schedule).
     pub schedules: bool,
+    /// Whether the broker knows [`ClientFrame::Step`].
+    pub steps: bool,
 }
 
 /// Messages with the same exchange and consecutive sequence numbers. They also share the routing

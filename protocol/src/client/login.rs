@@ -170,8 +170,9 @@ pub(super) fn take_hello(items: &mut Items<'_>) -> Result<Hello, FrameError> {
 }
 
 pub(super) fn put_welcome(out: &mut BytesMut, kind: u8, welcome: &Welcome) {
-    let optional: [&dyn Wire; 3] = [&welcome.proof, &welcome.keyed, &welcome.schedules];
-    let is_set = [welcome.proof.is_some(), welcome.keyed, welcome.schedules];
+    let optional: [&dyn Wire; 4] =
+        [&welcome.proof, &welcome.keyed, &welcome.schedules, &welcome.steps];
+    let is_set = [welcome.proof.is_some(), welcome.keyed, welcome.schedules, welcome.steps];
     let optional = &optional[..is_set.iter().rposition(|set| *set).map_or(0, |last| last + 1)];
     put_array(out, 8 + optional.len() as u32);
     put_uint(out, kind.into());
@@ -199,5 +200,6 @@ pub(super) fn take_welcome(items: &mut Items<'_>) -> Result<Welcome, FrameError>
         proof: items.next_or_default("Welcome.proof")?,
         keyed: items.next_or_default("Welcome.keyed")?,
         schedules: items.next_or_default("Welcome.schedules")?,
+        steps: items.next_or_default("Welcome.steps")?,
     })
 }

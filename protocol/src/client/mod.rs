@@ -33,6 +33,7 @@ mod response_codec;
 mod salvage;
 mod sessions;
 pub mod stats;
+mod step;
 mod topology;
 mod wire;
 
@@ -110,6 +111,7 @@ pub use sessions::{
     MovedMessage, RetainedMessage, SessionSummary, SessionsRequest, SessionsResponse, SnapshotPart,
     TopicPage, TopicQuery, TopicTotals,
 };
+pub use step::{STEP_MESSAGES_MAX, STEP_TIMEOUT_MS_MAX, Step, StepPublish};
 pub use topology::{ExchangeDetails, Scanned, TopologyQuery};
 pub use wire::{CLAIM_MESSAGES_MAX, SETTLE_RANGES_MAX};
 

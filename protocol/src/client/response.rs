@@ -462,6 +462,9 @@ pub struct QueueCounts {
     pub dead_letters_waiting: u64,
     /// The part of `ready` that is scheduled, or waits for a retry delay.
     pub delayed: u64,
+    /// The part of `dead_letters_waiting` that steps have published and that is on its way to its
+    /// targets. Like a moved message, such a message counts as `settled` once they have it.
+    pub step_messages: u64,
 }
 
 impl QueueCounts {
@@ -470,6 +473,12 @@ impl QueueCounts {
     pub fn gone(&self) -> u64 {
         let removed = self.purged + self.expired + self.undeliverable + self.dropped;
         self.settled + removed + self.dead_lettered
+    }
+
+    /// `dead_letters_waiting` without `step_messages`, which a working pipeline always has.
+    #[must_use]
+    pub fn pending_dead_letters(&self) -> u64 {
+        self.dead_letters_waiting.saturating_sub(self.step_messages)
     }
 }
 

@@ -39,6 +39,7 @@ wire_struct!(QueueCounts {
     dead_lettered,
     dead_letters_waiting,
     delayed,
+    step_messages,
 });
 wire_struct!(ClusterStatus {
     cluster,

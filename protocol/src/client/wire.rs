@@ -3,6 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::step::check_step;
 use super::{
     BrokerFrame, ClientFrame, Deliver, DeliveredRun, Publish, Settle, Settlement, Withheld, login,
 };
@@ -41,6 +42,7 @@ mod client_kind {
     pub(super) const HEARTBEAT: u8 = 5;
     pub(super) const GOODBYE: u8 = 6;
     pub(super) const AUTHENTICATE: u8 = 7;
+    pub(super) const STEP: u8 = 8;
 }
 
 /// Broker frame kinds: 32 to 63.
@@ -96,6 +98,7 @@ fn put_client_frame(frame: &ClientFrame, out: &mut BytesMut) {
         }
         ClientFrame::Publish(publish) => put_struct_variant(out, client_kind::PUBLISH, publish),
         ClientFrame::Settle(settle) => put_struct_variant(out, client_kind::SETTLE, settle),
+        ClientFrame::Step(step) => put_struct_variant(out, client_kind::STEP, step),
         ClientFrame::Heartbeat => put_variant(out, client_kind::HEARTBEAT, &[]),
         ClientFrame::Goodbye => put_variant(out, client_kind::GOODBYE, &[]),
         ClientFrame::Authenticate(data) => put_variant(out, client_kind::AUTHENTICATE, &[data]),
@@ -107,6 +110,7 @@ fn take_client_frame(items: &mut Items<'_>, kind: u8) -> Result<ClientFrame, Fra
         client_kind::HELLO => ClientFrame::Hello(login::take_hello(items)?),
         client_kind::PUBLISH => ClientFrame::Publish(check_publish(items.fields()?)?),
         client_kind::SETTLE => ClientFrame::Settle(check_settle(items.fields()?)?),
+        client_kind::STEP => ClientFrame::Step(check_step(items.fields()?)?),
         client_kind::HEARTBEAT => ClientFrame::Heartbeat,
         client_kind::GOODBYE => ClientFrame::Goodbye,
         client_kind::AUTHENTICATE => ClientFrame::Authenticate(items.next("Authenticate.data")?),

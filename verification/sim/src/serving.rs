@@ -260,6 +260,7 @@ impl Process {
                     messages: block_of(ids),
                     attributes: attributes_of(ids, time_ms),
                     screening: None,
+                    steps: None,
                 });
                 self.append_own(disk, &record);
             }

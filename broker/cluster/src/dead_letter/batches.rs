@@ -1,5 +1,5 @@
 //! Builds the outgoing batches of a transfer. Dead letters get a new `x-death` entry and lose their
-//! TTL, so that they do not expire again. Moved messages are sent unchanged.
+//! TTL, so that they do not expire again. Moved messages and those of steps are sent unchanged.
 
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ pub struct OutgoingBatch {
     pub routing_key: RoutingKey,
     pub messages: MessageBlock,
     pub queues: Vec<QueueId>,
-    /// Set for clients' messages from a delay queue, so that their targets check their keys.
+    /// Set for clients' messages from a delay queue, so that their targets check their keys, and
+    /// for the mandatory messages of steps.
     pub sender: Option<Arc<Sender>>,
 }
 
@@ -58,7 +59,8 @@ fn build_part(
     let numbers: Vec<_> = transfer.numbered_runs().map(|(first, _)| first.0).collect();
     let mut sheets = Vec::new();
     let mut extracted = extract_messages(&transfer.runs, batches)?;
-    if let Some(marker) = marker {
+    // The messages of steps were never in the source, so they do not get its mark.
+    if let Some(marker) = marker.as_ref().filter(|_| !transfer.is_of_steps()) {
         extracted = extracted.into_iter().flat_map(|dead| marked(marker, dead)).collect();
     }
     for mut dead in extracted {
@@ -71,6 +73,9 @@ fn build_part(
             RemovalReason::Moved => {
                 let queue = transfer.route_of(letter).first().and_then(|queue| target_of(*queue));
                 restore_addresses(&source.name, &dead, queue.as_ref())
+            }
+            RemovalReason::Step => {
+                vec![(dead.exchange.clone(), dead.routing_key.clone(), dead.messages.clone())]
             }
             _ if source.is_delay_queue => {
                 let messages = with_ended_delays(source, &dead);
@@ -118,6 +123,9 @@ fn marked(marker: &Marker, mut dead: DeadMessages) -> Vec<DeadMessages> {
 }
 
 fn sender_of(source: &SourceQueue, dead: &DeadMessages) -> Option<Arc<Sender>> {
+    if let Some(step) = &dead.step {
+        return step.is_mandatory.then(|| Sender::mandatory(None));
+    }
     if !source.is_delay_queue || dead.reason == RemovalReason::Moved {
         return None;
     }

@@ -159,6 +159,7 @@ mod tests {
             routing_key: RoutingKey::new("new").unwrap(),
             from_dead_lettering,
             origin: None,
+            step: None,
             messages: MessageBlock::builder().finish(),
         }
     }

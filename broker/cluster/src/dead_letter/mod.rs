@@ -1,5 +1,7 @@
-//! Dead-lettering: transfers dead letters and moved messages from their source queue to their
-//! target queues. A shard submits them with sequence numbers and targets, and is told how far
+//! Dead-lettering: transfers dead letters, moved messages and the messages of steps from their
+//! source queue to their target queues.
+//!
+//! A shard submits them with sequence numbers and targets, and is told how far
 //! each target has got.
 //!
 //! The source queue acts as an idempotent producer, so a message that this broker or the queue's
@@ -16,11 +18,14 @@ mod moved;
 mod refused;
 mod rooms;
 mod router;
+mod steps;
 mod subscribers;
 #[cfg(test)]
 mod tests;
 mod transfers;
 pub mod x_death;
 
+pub use moved::MoveTarget;
 pub use refused::{Refused, dead_letter_refused};
 pub use router::DeadLetterRouter;
+pub use transfers::{TargetLookup, Transfers};

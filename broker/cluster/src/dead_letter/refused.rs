@@ -51,6 +51,7 @@ pub fn dead_letter_refused(
             routing_key,
             from_dead_lettering: false,
             origin: None,
+            step: None,
             messages,
         };
         for (count, route) in route(catalog, &source, &dead) {

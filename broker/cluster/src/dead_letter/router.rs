@@ -105,6 +105,9 @@ pub(super) fn route(
     sender: &SourceQueue,
     dead: &DeadMessages,
 ) -> Vec<(u32, DeadLetterRoute)> {
+    if let Some(address) = &dead.step {
+        return super::steps::route(catalog, &sender.virtual_host, address, &dead.messages);
+    }
     let departure = Departure::new(sender, dead);
     let letters = dead.messages.iter().map(|message| departure.for_routing(headers(&message)));
     let letters: Vec<_> = letters.collect();

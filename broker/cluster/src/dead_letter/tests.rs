@@ -108,6 +108,7 @@ fn transfer_request(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest 
             messages: messages.finish(),
             attributes: Vec::new(),
             screening: None,
+            steps: None,
         };
         let batch = Batch::encode(JOBS, Epoch(1), base, &Record::Enqueue(enqueue));
         base = batch.end();
@@ -372,6 +373,7 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
             messages: died.messages.clone(),
             attributes: Vec::new(),
             screening: None,
+            steps: None,
         };
         request.batches = vec![Batch::encode(JOBS, Epoch(1), Offset(1), &Record::Enqueue(enqueue))];
         let run = OffsetRange::new(Offset(1), Offset(2));

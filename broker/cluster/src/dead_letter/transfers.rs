@@ -68,11 +68,13 @@ pub struct Transfers {
 }
 
 impl Transfers {
+    #[must_use]
     pub fn has_capacity(&self) -> bool {
         self.active.len() < ACTIVE_MAX
     }
 
     /// When the next request times out.
+    #[must_use]
     pub fn wake_at(&self) -> Option<Instant> {
         self.active.values().map(|active| active.deadline).min()
     }
@@ -90,9 +92,10 @@ impl Transfers {
         let batches = build_batches(&request, |queue| lookup.move_target(queue))?;
         let batches: Vec<_> = batches.into_iter().flat_map(with_addresses).collect();
         let (mut result, source) = (request.result(Vec::new()), request.source.queue);
-        let producer = match request.parts.iter().any(|part| part.is_move()) {
-            true => ProducerName::of_moved(source),
-            false => ProducerName::of_dead_letters(source),
+        let producer = match request.parts.first() {
+            Some(part) if part.is_move() => ProducerName::of_moved(source),
+            Some(part) if part.is_of_steps() => ProducerName::of_steps(source),
+            Some(_) | None => ProducerName::of_dead_letters(source),
         };
         let is_busy = request.backlog.is_some() && self.active.len() >= ACTIVE_FOR_BACKLOGS_MAX;
         let (key, mut attempts, mut out) = (self.next_token, BTreeMap::new(), Vec::new());

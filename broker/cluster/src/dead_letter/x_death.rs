@@ -63,6 +63,7 @@ pub fn reason(why: RemovalReason) -> &'static str {
         RemovalReason::Dropped => "maxlen",
         RemovalReason::Rejected => "rejected",
         RemovalReason::Moved => "moved",
+        RemovalReason::Step => "step",
     }
 }
 

@@ -153,5 +153,6 @@ fn placeholder(count: u64, time_ms: u64, epoch: Epoch) -> Enqueue {
         messages: MessageBlock::from_messages((0..count).map(|_| (None, Bytes::new()))),
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     }
 }

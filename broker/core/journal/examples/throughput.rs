@@ -85,6 +85,7 @@ impl Running {
             messages: block,
             attributes: Vec::new(),
             screening: None,
+            steps: None,
         });
         let began = Instant::now();
         for _ in 0..messages / batch.max(1) {

@@ -12,6 +12,7 @@ mod guards;
 mod keys;
 mod payload;
 mod record;
+mod steps;
 mod validation;
 
 pub use backup::{BackupRecord, Import, MessageState};
@@ -25,4 +26,5 @@ pub use record::{
     MessageAttributes, ProducerSequence, Record, RecordError, RecordKind, RemovalReason,
     SettleKind, TargetProgress, Transfer, TransferRun,
 };
+pub use steps::{StepAddress, StepRun, Steps};
 pub use validation::InvalidBatch;

@@ -7,6 +7,7 @@ mod extended;
 mod forget;
 mod keys;
 mod progress;
+mod steps;
 
 use std::str::FromStr;
 
@@ -158,6 +159,7 @@ fn enqueue_length(enqueue: &Enqueue) -> usize {
         + attributes_length(enqueue)
         + enqueue.messages.bytes().len()
         + enqueue.screening.as_deref().map_or(0, keys::screening_length)
+        + enqueue.steps.as_deref().map_or(0, steps::length)
 }
 
 fn attributes_length(enqueue: &Enqueue) -> usize {
@@ -256,8 +258,19 @@ fn encode_transfer(transfer: &Transfer, out: &mut BytesMut) {
 }
 
 fn encode_enqueue(enqueue: &Enqueue, out: &mut BytesMut) {
-    let Enqueue { producer, time_ms, exchange, routing_key, messages, attributes, screening } =
-        enqueue;
+    let Enqueue {
+        producer,
+        time_ms,
+        exchange,
+        routing_key,
+        messages,
+        attributes,
+        screening,
+        steps,
+    } = enqueue;
+    if let Some(steps) = steps {
+        steps::encode(steps, out);
+    }
     if let Some(screening) = screening {
         keys::encode_screening(screening, enqueue.kind_without_screening(), out);
     }
@@ -320,6 +333,7 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
         | RecordKind::EnqueueExtended => Record::Enqueue(payload.enqueue(kind, count)?),
         RecordKind::EnqueueKeyed => Record::Enqueue(payload.keyed_enqueue(count)?),
         RecordKind::EnqueueScreened => Record::Enqueue(keys::decode_screened(&mut payload, count)?),
+        RecordKind::Steps => Record::Enqueue(steps::decode(&mut payload, count)?),
         RecordKind::Keys => Record::Keys(keys::decode(&mut payload)?),
         RecordKind::Settle => {
             payload.require(SETTLE_FIXED_BYTES)?;
@@ -440,6 +454,7 @@ impl PayloadReader {
             messages,
             attributes,
             screening: None,
+            steps: None,
         })
     }
 
@@ -495,8 +510,12 @@ impl PayloadReader {
         }
     }
 
-    /// A transfer holds either only moved messages or only dead letters.
+    /// Only a move record holds moved messages.
     fn transfer_reason(&mut self) -> Result<RemovalReason, RecordError> {
+        if self.kind != RecordKind::Move && self.rest[0] == RemovalReason::Step as u8 {
+            self.rest.advance(1);
+            return Ok(RemovalReason::Step);
+        }
         if self.kind != RecordKind::Move {
             return self.removal_reason();
         }
@@ -536,6 +555,10 @@ impl PayloadReader {
             }
             if route >= route_count {
                 return Err(self.error("route index out of range"));
+            }
+            let is_step = |why| why == RemovalReason::Step;
+            if runs.first().is_some_and(|first| is_step(first.why) != is_step(why)) {
+                return Err(self.error("a transfer mixes dead letters with messages of steps"));
             }
             runs.push(TransferRun { run, why, route });
         }

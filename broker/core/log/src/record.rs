@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::backup::BackupRecord;
 use crate::cursor::{Cursor, have_gaps};
 use crate::keys::{KeyRecord, Screening};
+use crate::steps::Steps;
 
 /// The record kind stored in a batch header. An enqueue occupies one offset per message; any other
 /// record occupies one.
@@ -62,11 +63,13 @@ pub enum RecordKind {
     Keys = 28,
     /// Until when waiting dead letters are kept. Written only at metadata format 14.
     Keep = 29,
+    /// An enqueue with [`Steps`]. Written only at metadata format 14.
+    Steps = 30,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::Keep as u8;
+    pub const NEWEST: u8 = RecordKind::Steps as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -101,6 +104,7 @@ impl RecordKind {
             27 => Some(RecordKind::EnqueueScreened),
             28 => Some(RecordKind::Keys),
             29 => Some(RecordKind::Keep),
+            30 => Some(RecordKind::Steps),
             _ => None,
         }
     }
@@ -117,7 +121,10 @@ impl RecordKind {
     /// Whether this is an enqueue kind whose payload holds no other.
     pub(crate) fn is_unwrapped_enqueue(self) -> bool {
         self.holds_messages()
-            && !matches!(self, RecordKind::EnqueueKeyed | RecordKind::EnqueueScreened)
+            && !matches!(
+                self,
+                RecordKind::EnqueueKeyed | RecordKind::EnqueueScreened | RecordKind::Steps
+            )
     }
 
     /// Whether this is one of the enqueue kinds.
@@ -129,6 +136,7 @@ impl RecordKind {
             | RecordKind::EnqueueWithSizes
             | RecordKind::EnqueueExtended
             | RecordKind::EnqueueScreened
+            | RecordKind::Steps
             | RecordKind::EnqueueKeyed => true,
             RecordKind::EpochStart
             | RecordKind::Settle
@@ -181,6 +189,8 @@ pub enum RemovalReason {
     /// A consumer moved them to another queue. Used only in a [`Transfer`], for messages that were
     /// unsettled until then, or for waiting dead letters that an operator redrives.
     Moved = 5,
+    /// A step has published them. Used only in a [`Transfer`], for the messages of a step record.
+    Step = 6,
 }
 
 /// Attributes that the leader assigns to `count` consecutive messages of an enqueue, so that
@@ -236,7 +246,8 @@ pub struct TransferRun {
     pub route: u32,
 }
 
-/// A transfer to other queues of either dead letters or moved messages, never both.
+/// A transfer to other queues of dead letters, of moved messages, or of the messages of steps.
+/// It never mixes these, because each has its own producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transfer {
     /// Sequence number of the first message; the rest are consecutive. Target queues use them to
@@ -262,6 +273,12 @@ impl Transfer {
     #[must_use]
     pub fn is_move(&self) -> bool {
         self.runs.first().is_some_and(|letter| letter.why == RemovalReason::Moved)
+    }
+
+    /// Whether this transfers the messages of steps.
+    #[must_use]
+    pub fn is_of_steps(&self) -> bool {
+        self.runs.first().is_some_and(|letter| letter.why == RemovalReason::Step)
     }
 
     /// Each run with the sequence number of its first message.
@@ -341,6 +358,9 @@ pub struct Enqueue {
     pub attributes: Vec<MessageAttributes>,
     /// Set if the publish had deduplication keys or publishing ids.
     pub screening: Option<Box<Screening>>,
+    /// Set if steps have published the messages. They then have their addresses here, and neither
+    /// attributes nor a screening.
+    pub steps: Option<Box<Steps>>,
 }
 
 impl Enqueue {
@@ -418,6 +438,7 @@ impl Enqueue {
             messages: self.messages.split_to(count),
             attributes,
             screening: self.screening.as_mut().map(|rest| Box::new(rest.split_to(count))),
+            steps: self.steps.as_mut().map(|rest| Box::new(rest.split_to(count))),
         };
         if let Some(rest) = &mut self.producer {
             rest.first.0 += u64::from(count);
@@ -544,6 +565,7 @@ impl Record {
     pub fn kind(&self) -> RecordKind {
         match self {
             Record::EpochStart { .. } => RecordKind::EpochStart,
+            Record::Enqueue(enqueue) if enqueue.steps.is_some() => RecordKind::Steps,
             Record::Enqueue(enqueue) if enqueue.screening.is_some() => RecordKind::EnqueueScreened,
             Record::Enqueue(enqueue) => enqueue.kind_without_screening(),
             Record::Keys(_) => RecordKind::Keys,

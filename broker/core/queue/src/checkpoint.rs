@@ -77,7 +77,7 @@ const VERSION_REDELIVERED: u8 = 17;
 /// Adds deduplication keys and publishing ids, in front of a checkpoint of an earlier version.
 const VERSION_KEYS: u8 = 18;
 /// Adds the deadlines of kept messages, laid out like retry delays, in front of a checkpoint of an
-/// earlier version.
+/// earlier version. The section is also present, perhaps empty, if the queue has messages of steps.
 const VERSION_KEPT: u8 = 19;
 
 /// The version of a checkpoint, even if this build cannot read it.
@@ -180,20 +180,22 @@ struct DeadLettersV3 {
     dead_lettered: u64,
     next: u64,
     /// One set per reason in [`REASONS`], each encoded like [`StateV1::unsettled`]. Empty if no
-    /// dead letters are waiting.
+    /// dead letters are waiting. The waiting messages of steps, if any, are a further set.
     waiting: Vec<OffsetsV1>,
     transfer: Option<TransferV3>,
 }
 
 /// The reason index of a moved message.
 const MOVED: usize = REASONS.len();
+/// The reason index of a step's message.
+const STEP: usize = MOVED + 1;
 
 #[derive(Serialize, Deserialize)]
 struct TransferV3 {
     first: u64,
     time_ms: u64,
     routes: Vec<Vec<u128>>,
-    /// (First offset, end offset, index into [`REASONS`] or `MOVED`, route index).
+    /// (First offset, end offset, index into [`REASONS`] or `MOVED` or `STEP`, route index).
     letters: Vec<(u64, u64, u8, u32)>,
 }
 
@@ -211,12 +213,14 @@ pub enum RestoreError {
 }
 
 fn encode_reason(why: RemovalReason) -> u8 {
-    REASONS.iter().position(|known| *known == why).unwrap_or(MOVED) as u8
+    let other = if why == RemovalReason::Step { STEP } else { MOVED };
+    REASONS.iter().position(|known| *known == why).unwrap_or(other) as u8
 }
 
 fn decode_reason(index: u8) -> Option<RemovalReason> {
     match usize::from(index) {
         MOVED => Some(RemovalReason::Moved),
+        STEP => Some(RemovalReason::Step),
         index => REASONS.get(index).copied(),
     }
 }

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_log::{BackupRecord, Record};
+use bellwether_log::{BackupRecord, Enqueue, Record};
 use bellwether_protocol::client::CUT_HOLDERS;
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
@@ -91,6 +91,9 @@ impl Cuts {
             self.pin(state, ranges);
         } else if let Record::Purge { below, held } = record {
             self.pin(state, &gaps(held, *below));
+        } else if let Record::Enqueue(Enqueue { steps: Some(steps), .. }) = record {
+            // The messages of these steps may lie beyond the cut's end.
+            self.pin(state, &steps.acked);
         }
     }
 

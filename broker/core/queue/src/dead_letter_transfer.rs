@@ -68,7 +68,7 @@ impl Queue {
         self.state.dead_letters.waiting_by_reason().iter().flat_map(OffsetSet::iter)
     }
 
-    /// The number of dead letters and moved messages that are not kept messages.
+    /// The number of dead letters, moved messages and messages of steps, without kept messages.
     #[must_use]
     pub fn pending_dead_letters(&self) -> u64 {
         let kept = self.serving.as_ref().map_or(0, |serving| serving.transfers.known_kept());
@@ -90,26 +90,22 @@ impl Queue {
         self.state.dead_letters.current().filter(|_| is_certain)
     }
 
-    /// The dead letters for the next transfer, in offset order. Empty while a transfer is in
-    /// progress.
+    /// The dead letters, or the messages of steps, for the next transfer, in offset order. Empty
+    /// while that transfer has to wait for the current one.
     #[must_use]
     pub fn next_dead_letters(&self) -> Vec<TransferRun> {
-        let Some(serving) = self.serving.as_ref().filter(|serving| serving.transfers.is_certain())
-        else {
-            return Vec::new();
-        };
-        let dead = &self.state.dead_letters;
-        match dead.current().is_none() && dead.waiting() > serving.transfers.unroutable().len() {
-            true => serving.transfers.next_batch(dead),
-            false => Vec::new(),
-        }
+        let Some(serving) = &self.serving else { return Vec::new() };
+        serving.transfers.next_transfer(&self.state.dead_letters)
     }
 
     /// Marks dead letters that have no target queue. They are skipped until
     /// [`Queue::retry_unroutable`].
     pub fn mark_unroutable(&mut self, run: OffsetRange) {
         if let Some(serving) = &mut self.serving {
-            serving.transfers.mark_unroutable(run);
+            match self.state.dead_letters.is_waiting(RemovalReason::Step, run) {
+                true => serving.transfers.steps.mark_unroutable(run),
+                false => serving.transfers.mark_unroutable(run),
+            }
             self.guards.held(Guard::UnroutableDeadLetterKept);
         }
     }
@@ -125,7 +121,8 @@ impl Queue {
     /// The number of dead letters that have no target queue.
     #[must_use]
     pub fn unroutable_count(&self) -> u64 {
-        self.serving.as_ref().map_or(0, |serving| serving.transfers.unroutable().len())
+        let transfers = self.serving.as_ref().map(|serving| &serving.transfers);
+        transfers.map_or(0, |it| it.unroutable().len() + it.steps.unroutable())
     }
 
     /// Makes unroutable dead letters eligible again, because they may have a route by now.

@@ -1,5 +1,6 @@
 //! The replicated state of dead letters: messages that are no longer delivered, and are kept until
-//! their target queues have stored them. Messages moved to other queues use the same transfers.
+//! their target queues have stored them. Moved messages and the messages of steps use the same
+//! transfers.
 //!
 //! Messages are dead-lettered in any order and number. They are transferred in small batches, and
 //! get sequence numbers only then. An unroutable backlog is therefore just a set of offsets, as
@@ -34,6 +35,8 @@ pub(crate) const REASONS: [RemovalReason; 4] = [
 pub(crate) struct DeadLetters {
     /// Dead letters not yet in a transfer, by reason.
     waiting: [OffsetSet; REASONS.len()],
+    /// The messages of steps that are not yet in a transfer.
+    steps: OffsetSet,
     /// The transfer in progress. The next starts once each of its targets has stored its messages
     /// or has them in its backlog.
     transfer: Option<Transfer>,
@@ -41,6 +44,8 @@ pub(crate) struct DeadLetters {
     /// No transferred message has had this sequence number or a higher one.
     next_seq: Seq,
     count: u64,
+    /// The part of `count` that steps have published.
+    step_count: u64,
 }
 
 /// What happened to the messages whose transfer has ended.
@@ -50,7 +55,7 @@ pub(crate) struct TransferOutcome {
     pub dead_lettered: u64,
     /// Dead letters dropped because they had gone around a dead-letter cycle.
     pub cyclic: u64,
-    /// Moved messages that their target queues stored.
+    /// Moved messages and messages of steps that their target queues stored.
     pub moved: u64,
     /// Moved messages whose target queue no longer exists. They become unsettled again.
     pub failed_moves: Vec<OffsetRange>,
@@ -60,21 +65,39 @@ impl DeadLetters {
     /// The state of a checkpoint. `None` if it is invalid.
     pub fn restore(
         waiting: [OffsetSet; REASONS.len()],
+        steps: OffsetSet,
         transfer: Option<Transfer>,
         backlogs: Backlogs,
         next_seq: Seq,
     ) -> Option<DeadLetters> {
         let deferred = backlogs.dead_letters().len() + backlogs.moved().len();
-        let mut dead = DeadLetters { waiting, transfer, backlogs, next_seq, count: 0 };
+        let mut dead =
+            DeadLetters { waiting, steps, transfer, backlogs, next_seq, count: 0, step_count: 0 };
         if !dead.is_valid() {
             return None;
         }
-        dead.count = dead.waiting() + deferred + dead.transfer.as_ref().map_or(0, Transfer::count);
+        let current = dead.transfer.as_ref();
+        dead.count =
+            dead.waiting() + dead.steps.len() + deferred + current.map_or(0, Transfer::count);
+        let in_transfer = current.iter().flat_map(|it| &it.runs).map(|it| (it.why, it.run));
+        let sent = dead.backlogs.runs().map(|(_, it)| (it.why, it.run)).chain(in_transfer);
+        let sent = sent.filter(|(why, _)| *why == RemovalReason::Step).map(|(_, run)| run.count());
+        let sent_steps: u64 = sent.sum();
+        dead.step_count = dead.steps.len() + sent_steps;
         Some(dead)
     }
 
     pub fn count(&self) -> u64 {
         self.count
+    }
+
+    pub fn step_count(&self) -> u64 {
+        self.step_count
+    }
+
+    /// The messages of steps that are in no transfer or backlog.
+    pub fn waiting_steps(&self) -> &OffsetSet {
+        &self.steps
     }
 
     pub fn next_seq(&self) -> Seq {
@@ -98,9 +121,13 @@ impl DeadLetters {
         self.count == 0
     }
 
-    /// Adds messages that were dead-lettered for the reason `why`.
+    /// Adds messages that were dead-lettered for the reason `why`, or that steps have published.
     pub fn add(&mut self, why: RemovalReason, run: OffsetRange) {
-        self.count += self.waiting[reason_index(why)].insert(run);
+        let added = self.waiting_mut(why).insert(run);
+        self.count += added;
+        if why == RemovalReason::Step {
+            self.step_count += added;
+        }
     }
 
     /// Adds restored messages to the backlogs of `targets`, unless they would overtake the current
@@ -126,8 +153,7 @@ impl DeadLetters {
             return broken("a dead-letter transfer reuses sequence numbers");
         }
         for letter in transfer.runs.iter().filter(|letter| letter.why != RemovalReason::Moved) {
-            let waiting = &mut self.waiting[reason_index(letter.why)];
-            if waiting.remove(letter.run) != letter.run.count() {
+            if self.waiting_mut(letter.why).remove(letter.run) != letter.run.count() {
                 return broken("a transfer includes a message that is not dead-lettered");
             }
         }
@@ -209,7 +235,7 @@ impl DeadLetters {
 
     /// Whether all of `run` waits for a transfer, for the reason `why`.
     pub fn is_waiting(&self, why: RemovalReason, run: OffsetRange) -> bool {
-        self.waiting[reason_index(why)].contains(run)
+        reason_index(why).map_or(&self.steps, |index| &self.waiting[index]).contains(run)
     }
 
     /// Whether all of `run` waits for a transfer, for any reasons.
@@ -220,8 +246,17 @@ impl DeadLetters {
     /// Removes the dead letters in `range` that are in no transfer, and returns their number.
     pub fn discard_waiting(&mut self, range: OffsetRange) -> u64 {
         let removed: u64 = self.waiting.iter_mut().map(|set| set.remove(range)).sum();
-        self.count -= removed;
-        removed
+        let steps = self.steps.remove(range);
+        self.step_count -= steps;
+        self.count -= removed + steps;
+        removed + steps
+    }
+
+    fn waiting_mut(&mut self, why: RemovalReason) -> &mut OffsetSet {
+        match reason_index(why) {
+            Some(index) => &mut self.waiting[index],
+            None => &mut self.steps,
+        }
     }
 
     fn take_transfer(&mut self, base: Offset) -> Result<Transfer, BrokenInvariant> {
@@ -240,8 +275,12 @@ impl DeadLetters {
     ) {
         match (end, why == RemovalReason::Moved) {
             (End::Orphaned, false) => {
-                self.waiting[reason_index(why)].insert(run);
+                self.waiting_mut(why).insert(run);
                 return;
+            }
+            (End::Stored | End::Discarded, false) if why == RemovalReason::Step => {
+                self.step_count -= run.count();
+                outcome.moved += run.count();
             }
             (End::Orphaned, true) => outcome.failed_moves.push(run),
             (End::Stored | End::Discarded, true) => outcome.moved += run.count(),
@@ -269,7 +308,11 @@ impl DeadLetters {
 
     /// The messages outside the current transfer.
     fn sets(&self) -> impl Iterator<Item = &OffsetSet> {
-        self.waiting.iter().chain([self.backlogs.dead_letters(), self.backlogs.moved()])
+        self.waiting.iter().chain([
+            &self.steps,
+            self.backlogs.dead_letters(),
+            self.backlogs.moved(),
+        ])
     }
 
     /// The runs within `range`, in order.
@@ -330,7 +373,15 @@ impl DeadLetters {
         letters
     }
 
-    /// The number of dead letters not in a transfer.
+    /// The messages of steps for the next transfer, skipping the `unroutable` ones.
+    pub fn next_steps(&self, unroutable: &OffsetSet) -> Vec<TransferRun> {
+        let routable = (!unroutable.is_empty()).then(|| self.steps.without(unroutable));
+        let runs =
+            first_offsets(routable.as_ref().unwrap_or(&self.steps).iter(), TRANSFER_MESSAGES_MAX);
+        runs.map(|run| TransferRun { run, why: RemovalReason::Step, route: 0 }).collect()
+    }
+
+    /// The number of dead letters not in a transfer, without the messages of steps.
     pub fn waiting(&self) -> u64 {
         self.waiting.iter().map(OffsetSet::len).sum()
     }
@@ -374,12 +425,14 @@ impl End {
     }
 }
 
-fn reason_index(why: RemovalReason) -> usize {
+/// The place in [`REASONS`]. `None` for the messages of steps.
+fn reason_index(why: RemovalReason) -> Option<usize> {
     match why {
-        RemovalReason::Expired => 0,
-        RemovalReason::Undeliverable => 1,
-        RemovalReason::Dropped => 2,
+        RemovalReason::Expired => Some(0),
+        RemovalReason::Undeliverable => Some(1),
+        RemovalReason::Dropped => Some(2),
         // A moved message never waits, because it enters a transfer at once.
-        RemovalReason::Rejected | RemovalReason::Moved => 3,
+        RemovalReason::Rejected | RemovalReason::Moved => Some(3),
+        RemovalReason::Step => None,
     }
 }

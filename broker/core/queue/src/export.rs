@@ -3,7 +3,7 @@
 //! Messages in transfer are listed apart and by position, because their targets must get them in
 //! that order and not by offset. Positions do not change while the queue is paused.
 
-use bellwether_log::{MessageState, Transfer};
+use bellwether_log::{MessageState, RemovalReason, Transfer};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::saved::{PAGE_MESSAGES_MAX, PAGE_RUNS_MAX, PAGE_TARGETS_MAX};
 
@@ -60,7 +60,9 @@ impl Queue {
     fn export_with(&self, within: OffsetRange, delivered: &OffsetSet) -> Vec<ExportedRun> {
         let mut runs: Vec<_> =
             unsettled(&self.state, delivered, within).take(PAGE_RUNS_MAX).collect();
-        for (why, set) in REASONS.into_iter().zip(self.state.dead_letters.waiting_by_reason()) {
+        let dead_letters = REASONS.into_iter().zip(self.state.dead_letters.waiting_by_reason());
+        let steps = (RemovalReason::Step, self.state.dead_letters.waiting_steps());
+        for (why, set) in dead_letters.chain([steps]) {
             let state =
                 MessageState::Leaving { why, targets: Vec::new(), time_ms: 0, is_stored: false };
             let dead = set.runs(within).take(PAGE_RUNS_MAX);

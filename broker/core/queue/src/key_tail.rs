@@ -68,6 +68,9 @@ impl KeyTail {
     pub fn on_appended(&mut self, base: Offset, record: &Record, state: &State) {
         let end = base.plus(record.count().into());
         match record {
+            Record::Enqueue(Enqueue { steps: Some(steps), .. }) => {
+                self.mark_leaving(&steps.acked, state);
+            }
             Record::Enqueue(enqueue) => self.add(base, end, enqueue),
             Record::Keys(KeyRecord::Dropped(enqueue)) => self.add(base, end, enqueue),
             Record::Keys(KeyRecord::Window { window, .. }) => self.window = *window,

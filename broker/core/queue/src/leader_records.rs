@@ -19,6 +19,11 @@ impl LeaderState {
         }
         self.tail.extend_to(base.plus(u64::from(record.count())));
         match record {
+            // The acked messages became pending when their steps were accepted.
+            Record::Enqueue(enqueue) if enqueue.steps.is_some() => {
+                self.tail.advance_time(enqueue.time_ms);
+                self.transfers.steps.on_appended(enqueue);
+            }
             Record::Enqueue(enqueue) => {
                 self.tail.on_appended(enqueue);
                 self.length.on_appended(enqueue);
@@ -45,11 +50,15 @@ impl LeaderState {
                 RemovalReason::Expired => self.purging += self.on_expiry_appended(ranges),
                 RemovalReason::Dropped => self.on_drop_appended(ranges, state),
                 // These became pending when the consumer gave them up.
-                RemovalReason::Undeliverable | RemovalReason::Rejected | RemovalReason::Moved => {}
+                RemovalReason::Undeliverable
+                | RemovalReason::Rejected
+                | RemovalReason::Moved
+                | RemovalReason::Step => {}
             },
-            Record::Transfer(_)
-            | Record::CompleteTransfer { .. }
-            | Record::TransferProgress { completes: true, .. } => self.transfers.on_appended(),
+            Record::Transfer(transfer) => self.transfers.on_start_appended(transfer),
+            Record::CompleteTransfer { .. } | Record::TransferProgress { completes: true, .. } => {
+                self.transfers.on_appended()
+            }
             Record::TransferProgress { completes: false, .. } => {}
             Record::Requeue { ranges } => self.waiting.on_requeue_appended(ranges, state),
             Record::Release { ranges } => self.schedule.on_release_appended(ranges),
@@ -106,6 +115,10 @@ impl LeaderState {
             Record::Release { ranges } => self.commit_release(ranges, state),
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),
             Record::Annotate(entries) => self.tail.on_annotate_committed(base, entries),
+            Record::Enqueue(enqueue) if enqueue.steps.is_some() => {
+                self.transfers.steps.on_committed(enqueue);
+                self.commit_settles(base, gone)?;
+            }
             Record::Enqueue(enqueue) => self.commit_enqueue(base, enqueue, state, guards),
             Record::Transfer(transfer) => {
                 self.transfers.on_started(transfer);
@@ -119,11 +132,19 @@ impl LeaderState {
             Record::TransferProgress { completes: false, .. } => {}
             Record::Settle { .. }
             | Record::Remove {
-                why: RemovalReason::Undeliverable | RemovalReason::Rejected | RemovalReason::Moved,
+                why:
+                    RemovalReason::Undeliverable
+                    | RemovalReason::Rejected
+                    | RemovalReason::Moved
+                    | RemovalReason::Step,
                 ..
             }
             | Record::DeadLetter {
-                why: RemovalReason::Undeliverable | RemovalReason::Rejected | RemovalReason::Moved,
+                why:
+                    RemovalReason::Undeliverable
+                    | RemovalReason::Rejected
+                    | RemovalReason::Moved
+                    | RemovalReason::Step,
                 ..
             } => {
                 self.commit_settles(base, gone)?;

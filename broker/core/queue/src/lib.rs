@@ -57,7 +57,8 @@
 //! limit (`length_limit.rs`), the delivery limit (`retries.rs`) or a purge. With dead-lettering, a
 //! rejected, expired, dropped or poison message stays in the replicated state until its target
 //! queues have stored it (`dead_letters.rs`), or within bounds if it has no target (`kept.rs`).
-//! `LeaderState` lists every state of a message.
+//! `LeaderState` lists every state of a message. The messages that a step publishes take offsets
+//! too, but only to be transferred (G31, `steps.rs`).
 //!
 //! A stream uses the same replicated state. Reading removes nothing from it, and only retention
 //! does (`stream.rs`).
@@ -139,6 +140,7 @@ mod schedule;
 mod screening;
 mod sizes;
 mod state;
+mod steps;
 mod stream;
 mod timer_index;
 mod transfer_backlog;
@@ -269,6 +271,7 @@ impl Queue {
             matches!(record, Record::CompleteTransfer { .. } | Record::TransferProgress { .. });
         let moved: Option<OffsetSet> =
             ends_transfer.then(|| self.state.dead_letters.moved().collect());
+        let steps_before = self.state.dead_letters.step_count();
         self.cuts.before_apply(&self.state, record);
         self.state.apply(base, record, &mut gone)?;
         if cfg!(debug_assertions) {
@@ -297,7 +300,10 @@ impl Queue {
             let messages = gone.iter().map(|run| run.count()).sum();
             effects.push(Effect::Purged { messages });
         }
-        if let Some(moved) = moved {
+        // No consumer claims the messages of steps, which would push real dead letters out.
+        let ended_steps = steps_before.saturating_sub(self.state.dead_letters.step_count());
+        let has_others = || gone.iter().map(|run| run.count()).sum::<u64>() > ended_steps;
+        if let Some(moved) = moved.filter(|_| has_others()) {
             self.remember_dead_letters(&gone, &moved);
         }
         if let Record::DeadLetter { .. } = record {
@@ -759,6 +765,7 @@ impl Queue {
             dropped,
             dead_lettered: self.state.dead_lettered,
             dead_letters_waiting: self.state.dead_letters.count(),
+            step_messages: self.step_messages(),
             consumers: self
                 .serving
                 .as_ref()

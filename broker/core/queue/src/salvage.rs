@@ -107,6 +107,10 @@ impl Salvage {
             Some(kind) if kind.holds_messages() => {
                 self.numbering.add_messages(offsets.count());
                 self.add_lost_messages(offsets);
+                if kind == RecordKind::Steps {
+                    // Its acks are lost too.
+                    self.unsure_below = offsets.first;
+                }
             }
             Some(
                 RecordKind::EpochStart

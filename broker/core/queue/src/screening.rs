@@ -49,6 +49,9 @@ impl Submission<'_> {
         if self.is_from_link() {
             return Some(Sender { is_link_from_elsewhere: true, ..Sender::default() }.retrying());
         }
+        if self.is_from_step() {
+            return Some(Sender::default().retrying());
+        }
         let sender = self.sender.filter(|sender| sender.role != Role::Delayed)?;
         if !self.may_repeat() {
             return Some(Sender { role: Role::Restore, ..Sender::default() });
@@ -61,7 +64,13 @@ impl Submission<'_> {
 
     /// Messages that come from another queue of the virtual host or from a backup exist only once,
     /// so they always arrive. So do those of a link that has not said where they come from.
+    ///
+    /// A step's messages are new, so their keys are checked. Its own queue stores them all, because
+    /// one may be the retry of the job that the step has acked.
     fn may_repeat(&self) -> bool {
+        if let Some(name) = self.producer.filter(|name| name.is_of_steps()) {
+            return !name.is_of_steps_in(self.queue);
+        }
         let is_of_queue = |name: &ProducerName| {
             name.is_of_dead_letters() || name.is_of_moved() || LinkProducer::of(name).is_some()
         };
@@ -72,6 +81,10 @@ impl Submission<'_> {
             ) => true,
             Some(_) | None => self.is_passed_on() || !self.producer.is_some_and(is_of_queue),
         }
+    }
+
+    fn is_from_step(&self) -> bool {
+        self.producer.is_some_and(ProducerName::is_of_steps)
     }
 
     fn is_from_link(&self) -> bool {
@@ -235,7 +248,9 @@ impl Queue {
         kept: &mut Vec<(usize, MessageKey)>,
     ) -> Vec<u8> {
         let is_by_id = settings.by == DeduplicateBy::MessageId;
-        let is_retry = is_by_id && submission.sender.is_some_and(Sender::is_retrying);
+        // A step is never resent under another sequence number, so a repeated id is no resend.
+        let is_retry = is_by_id
+            && (submission.sender.is_some_and(Sender::is_retrying) || submission.is_from_step());
         let may_drop = submission.may_repeat() && !is_retry;
         let has_window = self.key_window().ttl_ms > 0;
         let mut stored = HashSet::with_capacity_and_hasher(is_new.len(), KeyHasher::default());

@@ -132,6 +132,11 @@ impl State {
     ) -> Result<(), BrokenInvariant> {
         match record {
             Record::EpochStart { time_ms, .. } => self.advance_time(*time_ms),
+            Record::Enqueue(Enqueue { steps: Some(steps), time_ms, .. }) => {
+                let offsets = OffsetRange::new(base, base.plus(record.count().into()));
+                self.apply_steps(offsets, steps, gone)?;
+                self.advance_time(*time_ms);
+            }
             Record::Enqueue(enqueue) => self.enqueue(base, enqueue)?,
             Record::Consumers(consumers) => self.consumers = Some(consumers.clone()),
             Record::Settle { ranges, .. } => {
@@ -332,7 +337,9 @@ impl State {
             RemovalReason::Expired => self.expired += messages,
             RemovalReason::Undeliverable => self.undeliverable += messages,
             RemovalReason::Dropped => self.dropped += messages,
-            RemovalReason::Rejected | RemovalReason::Moved => self.settled += messages,
+            RemovalReason::Rejected | RemovalReason::Moved | RemovalReason::Step => {
+                self.settled += messages
+            }
         }
     }
 
@@ -464,7 +471,7 @@ impl State {
 
 /// A record may refer only to earlier offsets. One that referred to later offsets would be applied
 /// differently by a replica restored from a checkpoint.
-fn expect_below(base: Offset, ranges: &[OffsetRange]) -> Result<(), BrokenInvariant> {
+pub(crate) fn expect_below(base: Offset, ranges: &[OffsetRange]) -> Result<(), BrokenInvariant> {
     match ranges.last() {
         Some(range) if range.end > base => Err(BrokenInvariant {
             what: format!("a record refers to later offsets, up to {}", range.end),

@@ -188,8 +188,8 @@ impl Backlogs {
         self.runs.insert(at, run);
     }
 
-    /// The first `max` messages that `target` lacks, as parts of their transfers. They are either
-    /// all dead letters or all moved, because the two have different producers.
+    /// The first `max` messages that `target` lacks, as parts of their transfers. They are all dead
+    /// letters, all moved or all from steps, because these have different producers.
     pub fn front(&self, target: QueueId, max: u64) -> Vec<Transfer> {
         let Some(backlog) = self.targets.get(&target) else { return Vec::new() };
         let positions = first_offsets(backlog.positions.iter(), max);
@@ -202,6 +202,7 @@ impl Backlogs {
             let follows_previous = first == next_seq && run.first >= previous_end;
             match parts.last_mut() {
                 Some(last) if last.is_move() != piece.is_moved() => break,
+                Some(last) if last.is_of_steps() != (why == RemovalReason::Step) => break,
                 Some(last) if follows_previous && last.time_ms == time_ms => {
                     last.runs.push(transfer_run);
                 }

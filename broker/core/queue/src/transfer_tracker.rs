@@ -7,6 +7,7 @@ use bellwether_protocol::ids::OffsetRange;
 use crate::dead_letters::DeadLetters;
 use crate::kept::Kept;
 use crate::offset_set::OffsetSet;
+use crate::steps::StepTracker;
 
 /// *Invariant:* all sets hold only waiting dead letters, and none is both unroutable and unrouted.
 #[derive(Debug, Default)]
@@ -25,6 +26,7 @@ pub(crate) struct TransferTracker {
     /// Those of them that an earlier leader has kept.
     inherited_kept: OffsetSet,
     pub kept: Kept,
+    pub steps: StepTracker,
 }
 
 impl TransferTracker {
@@ -33,7 +35,13 @@ impl TransferTracker {
         TransferTracker { unrouted, ..TransferTracker::default() }
     }
 
-    /// Counts a record that starts or completes a transfer.
+    /// Counts a record that starts `transfer`.
+    pub fn on_start_appended(&mut self, transfer: &Transfer) {
+        self.steps.on_transfer_appended(transfer, !self.is_certain());
+        self.on_appended();
+    }
+
+    /// Counts a record that completes a transfer.
     pub fn on_appended(&mut self) {
         self.uncommitted += 1;
     }
@@ -52,6 +60,7 @@ impl TransferTracker {
             self.presumed_kept.remove(*run);
             self.inherited_kept.remove(*run);
             self.kept.remove(*run);
+            self.steps.on_routed(*run);
         }
     }
 
@@ -63,6 +72,24 @@ impl TransferTracker {
     /// Whether the committed state tells which transfer is in progress.
     pub fn is_certain(&self) -> bool {
         self.uncommitted == 0
+    }
+
+    /// The messages for the next transfer, if it may be appended now. Dead letters and the messages
+    /// of steps take turns.
+    pub fn next_transfer(&self, dead: &DeadLetters) -> Vec<TransferRun> {
+        // The only uncommitted record can only be the current transfer's completion.
+        let is_completing = self.uncommitted == 1 && dead.current().is_some();
+        if is_completing && self.steps.may_chain() {
+            return self.steps.next_batch(dead);
+        }
+        if !self.is_certain() || dead.current().is_some() {
+            return Vec::new();
+        }
+        let has_letters = dead.waiting() > self.unroutable.len();
+        match has_letters && (self.steps.went_last() || self.steps.routable(dead) == 0) {
+            true => self.next_batch(dead),
+            false => self.steps.next_batch(dead),
+        }
     }
 
     /// The dead letters for the next transfer.
@@ -115,5 +142,6 @@ impl TransferTracker {
         self.unrouted.extend(self.unroutable.without(&retries).iter());
         self.unroutable = retries;
         self.blocked = OffsetSet::default();
+        self.steps.retry_unroutable();
     }
 }

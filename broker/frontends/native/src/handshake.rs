@@ -299,6 +299,7 @@ fn welcome(service: &Service, version: u16, proof: Option<LoginData>) -> Welcome
         proof,
         keyed: true,
         schedules: true,
+        steps: true,
     }
 }
 

@@ -259,6 +259,7 @@ mod tests {
                 messages: MessageBlock::validate(messages, count).unwrap(),
                 attributes: Vec::new(),
                 screening: None,
+                steps: None,
             });
             Batch::encode(queue, Epoch(1), Offset(base), &record)
         };

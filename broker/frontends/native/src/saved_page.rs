@@ -3,7 +3,9 @@
 //! A batch stays in one run where it can. A restored stream then takes no more space than the
 //! original, so its size limit removes nothing more.
 
-use bellwether_log::{Batch, Enqueue, MessageAttributes, MessageState, Record, RemovalReason};
+use bellwether_log::{
+    Batch, Enqueue, MessageAttributes, MessageState, Record, RemovalReason, StepAddress,
+};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bellwether_protocol::names::QueueName;
@@ -58,6 +60,8 @@ struct Source {
     is_refused: bool,
     /// The longest ranges with the same expiry and due time. They cover the batch.
     times: Vec<(OffsetRange, MessageAttributes)>,
+    /// In a step record, the address of each range of `times`.
+    addresses: Vec<StepAddress>,
 }
 
 impl Source {
@@ -76,29 +80,44 @@ impl Source {
                 _ => times.push((range, *mark)),
             }
         }
+        let mut addresses = Vec::new();
+        for run in enqueue.steps.iter().flat_map(|steps| &steps.runs) {
+            let first = times.last().map_or(batch.base(), |(last, _)| last.end);
+            let range = OffsetRange::new(first, first.plus(run.count.into()));
+            times.push((range, MessageAttributes::default()));
+            addresses.push(run.address.clone());
+        }
         if times.is_empty() {
             times.push((OffsetRange::new(batch.base(), batch.end()), MessageAttributes::default()));
         }
         let (time_ms, is_refused) = (unix_ms(clock, &enqueue), enqueue.is_refused());
-        Ok(Source { enqueue, at: batch.base(), time_ms, is_refused, times })
+        Ok(Source { enqueue, at: batch.base(), time_ms, is_refused, times, addresses })
     }
 
     fn times_at(&self, offset: Offset) -> (OffsetRange, MessageAttributes) {
         self.times[self.times.partition_point(|(range, _)| range.end <= offset)]
     }
 
-    /// The first messages of `listed` that share their times, without their state.
+    fn step_address_at(&self, offset: Offset) -> Option<&StepAddress> {
+        self.addresses.get(self.times.partition_point(|(range, _)| range.end <= offset))
+    }
+
+    /// The first messages of `listed` that share their times and their address, without their state.
     fn take(&mut self, listed: &ExportedRun) -> SavedRun {
         let first = listed.run.first;
         let end = listed.run.end.min(self.times_at(first).0.end);
         // The casts cannot overflow: both ranges lie within the batch.
         drop(self.enqueue.messages.split_to((first.0 - self.at.0) as u32));
         self.at = end;
+        let (exchange, routing_key) = match self.step_address_at(first) {
+            Some(address) => (address.exchange.clone(), address.routing_key.clone()),
+            None => (self.enqueue.exchange.clone(), self.enqueue.routing_key.clone()),
+        };
         SavedRun {
             first: listed.position,
             time_ms: self.time_ms,
-            exchange: self.enqueue.exchange.clone(),
-            routing_key: self.enqueue.routing_key.clone(),
+            exchange,
+            routing_key,
             // A slice would keep the whole read buffer alive while the response waits.
             messages: self.enqueue.messages.split_to((end.0 - first.0) as u32).detached(),
             state: SavedState::default(),
@@ -130,6 +149,9 @@ impl Source {
             }
             MessageState::Redelivered => saved.mark_redelivered(),
             MessageState::Leaving { why, targets, time_ms, is_stored } => {
+                // A step's message has its targets before its transfer begins.
+                let logged = self.step_address_at(listed.run.first).filter(|_| targets.is_empty());
+                let targets = logged.map_or(targets, |address| &address.targets);
                 let mut targets: Vec<_> = targets.iter().copied().filter_map(name_of).collect();
                 targets.sort_unstable();
                 saved.departure = Some(Departure {
@@ -155,5 +177,6 @@ fn reason(why: RemovalReason) -> DepartureReason {
         RemovalReason::Dropped => DepartureReason::Dropped,
         RemovalReason::Rejected => DepartureReason::Rejected,
         RemovalReason::Moved => DepartureReason::Moved,
+        RemovalReason::Step => DepartureReason::Step,
     }
 }

@@ -57,6 +57,7 @@ impl<'a> BatchSlicer<'a> {
                 attributes: Vec::new(),
                 time_ms: rest.time_ms,
                 screening: None,
+                steps: None,
             };
             self.rest = Some(rest);
             part

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_coordinator::records::QueueDefinition;
-use bellwether_log::{Batch, Record, RemovalReason, TargetProgress, Transfer, TransferRun};
+use bellwether_log::{
+    Batch, Enqueue, Record, RemovalReason, StepAddress, TargetProgress, Transfer, TransferRun,
+};
 use bellwether_protocol::deduplication::{Marker, Sender};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, QueueId, Seq};
@@ -101,6 +103,8 @@ pub struct DeadMessages {
     pub from_dead_lettering: bool,
     /// The client that published them, if a delay queue has stored it.
     pub origin: Option<Arc<Sender>>,
+    /// Where a step has published them, if they are not messages of the source queue.
+    pub step: Option<StepAddress>,
     pub messages: MessageBlock,
 }
 
@@ -130,6 +134,10 @@ pub fn extract_messages(
                 batch.base()
             ));
         };
+        if enqueue.steps.is_some() {
+            extract_steps(batch, enqueue, here, &mut parts);
+            continue;
+        }
         let refused = enqueue.is_refused().then_some(RemovalReason::Dropped);
         let sender = enqueue.producer.as_ref();
         let from_dead_lettering = sender.is_some_and(|producer| producer.name.is_of_dead_letters());
@@ -153,12 +161,45 @@ pub fn extract_messages(
                     routing_key,
                     from_dead_lettering,
                     origin: origin.clone(),
+                    step: None,
                     messages,
                 });
             }
         }
     }
     Ok(parts)
+}
+
+/// Like [`extract_messages`] for one step record, with the ranges that overlap it and their indexes.
+fn extract_steps<'a>(
+    batch: &Batch,
+    mut rest: Enqueue,
+    letters: impl Iterator<Item = (usize, &'a TransferRun)>,
+    parts: &mut Vec<DeadMessages>,
+) {
+    let mut next = batch.base();
+    for (letter_index, letter) in letters {
+        let first = letter.run.first.max(next);
+        let end = letter.run.end.min(batch.end());
+        // The casts cannot overflow: both ranges lie within the batch.
+        drop(rest.split_to((first.0 - next.0) as u32));
+        next = first;
+        for (address, messages) in rest.split_to((end.0 - first.0) as u32).into_step_parts() {
+            let first = next;
+            next = first.plus(messages.count().into());
+            parts.push(DeadMessages {
+                letter_index,
+                first,
+                reason: RemovalReason::Step,
+                exchange: address.exchange.clone(),
+                routing_key: address.routing_key.clone(),
+                from_dead_lettering: false,
+                origin: None,
+                step: Some(address),
+                messages,
+            });
+        }
+    }
 }
 
 /// The result of routing a dead letter.
@@ -302,21 +343,4 @@ pub struct BlockedTarget {
     pub messages: u64,
     pub blocked_for: Duration,
     pub why: String,
-}
-
-/// A port that routes and sends nothing, for running a shard on its own.
-pub struct NullDeadLetterPort;
-
-impl DeadLetterPort for NullDeadLetterPort {
-    fn routing_version(&self) -> u64 {
-        0
-    }
-
-    fn routes(&self, _sender: &SourceQueue, dead: &DeadMessages) -> Vec<(u32, DeadLetterRoute)> {
-        vec![(dead.messages.count(), DeadLetterRoute::Unroutable)]
-    }
-
-    fn submit(&self, _letters: TransferRequest) -> bool {
-        false
-    }
 }

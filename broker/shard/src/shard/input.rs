@@ -519,6 +519,8 @@ pub struct ConsumerSettle {
     pub to: Option<QueueId>,
     /// The number of revocations that the client had received, if it tracks them.
     pub revocations_seen: Option<u64>,
+    /// Makes an ack a step. Only a work queue may get one.
+    pub step: Option<Box<super::step::StepInput>>,
 }
 
 /// A request to extend the ack timeout of messages.

@@ -207,10 +207,15 @@ impl LossyReplay {
 
     fn apply_batch(&mut self, batch: &Batch) -> Result<(), String> {
         let record = batch.record().map_err(|error| error.to_string())?;
-        if let Record::Settle { kind: SettleKind::Ack, ranges } = &record {
-            for range in ranges {
-                self.unidentified.remove(*range);
-            }
+        let acked = if let Record::Settle { kind: SettleKind::Ack, ranges } = &record {
+            ranges.as_slice()
+        } else if let Record::Enqueue(Enqueue { steps: Some(steps), .. }) = &record {
+            steps.acked.as_slice()
+        } else {
+            &[]
+        };
+        for range in acked {
+            self.unidentified.remove(*range);
         }
         self.has_backup_steps |= batch.kind() == RecordKind::Backup;
         self.apply_record(batch.base(), &record, batch.window())
@@ -236,7 +241,9 @@ impl LossyReplay {
             return Some(Record::EpochStart { leader, time_ms: 0 });
         }
         let may_be_messages = kind.map_or(!self.has_backup_steps, RecordKind::holds_messages);
-        if !may_be_messages || offsets.count() > LOST_OFFSETS_MAX {
+        // The acks of a step record matter.
+        if !may_be_messages || kind == Some(RecordKind::Steps) || offsets.count() > LOST_OFFSETS_MAX
+        {
             return None;
         }
         let empty = (0..offsets.count()).map(|_| (None, Bytes::new()));
@@ -248,6 +255,7 @@ impl LossyReplay {
             messages: MessageBlock::from_messages(empty),
             attributes: Vec::new(),
             screening: None,
+            steps: None,
         }))
     }
 }

@@ -47,6 +47,7 @@ mod service;
 pub mod set_aside;
 pub mod statistics;
 mod status;
+pub mod step;
 mod stream;
 mod task;
 mod timers;

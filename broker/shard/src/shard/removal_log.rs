@@ -39,7 +39,7 @@ impl Removal {
                 RemovalReason::Undeliverable => Some(Removal::DeliveryLimit),
                 RemovalReason::Dropped => Some(Removal::LengthLimit),
                 RemovalReason::Rejected => Some(Removal::Rejected),
-                RemovalReason::Moved => None,
+                RemovalReason::Moved | RemovalReason::Step => None,
             },
             Record::Settle { kind: SettleKind::Reject, .. } => Some(Removal::Rejected),
             Record::Purge { .. } => Some(Removal::Purged),

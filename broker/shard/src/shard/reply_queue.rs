@@ -143,6 +143,7 @@ impl ReplyQueue {
             messages: publish.messages.slice(skip, count - skip),
             attributes: Vec::new(),
             screening: None,
+            steps: None,
         };
         let record = Record::Enqueue(enqueue);
         let batch = Batch::encode(self.id, EPOCH, self.machine.applied(), &record);

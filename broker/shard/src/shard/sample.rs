@@ -53,7 +53,7 @@ fn add_to(sample: &mut ShardSample, log: &ReplicatedLog, now: Instant) {
     sample.ready += counts.ready;
     sample.delayed += counts.delayed;
     sample.unsettled += counts.delivered;
-    sample.dead_letters += log.machine().pending_dead_letters();
+    sample.dead_letters += log.machine().pending_dead_letters() - counts.step_messages;
     sample.kept += log.machine().kept_count();
     sample.uncommitted += state.end.0.saturating_sub(state.high_watermark.0);
     sample.without_lease += u64::from(log.is_serving() && !log.term().lease().is_valid(now));
@@ -93,7 +93,7 @@ fn row(queue: &LocalQueue, stream_bytes: Option<u64>) -> QueueSample {
     let log = queue.log();
     let state = log.replica().state().map(|(state, _)| state);
     let mut counts = log.counts(queue.consumer_count());
-    counts.dead_letters_waiting = log.machine().pending_dead_letters();
+    counts.dead_letters_waiting = log.machine().pending_dead_letters() - counts.step_messages;
     QueueSample {
         virtual_host: log.definition().virtual_host.clone(),
         queue: log.name().clone(),

@@ -152,7 +152,8 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
     activity.deduplication = deduplication_stats(log);
     let index_bytes = log.machine().index_bytes() + ctx.logs.index_bytes(log.id());
     activity.memory_bytes = Some(index_bytes + activity.deduplication.map_or(0, |keys| keys.bytes));
-    activity.dead_letters_waiting = log.machine().pending_dead_letters();
+    activity.dead_letters_waiting = log.machine().pending_dead_letters() - counts.step_messages;
+    activity.step_messages = counts.step_messages;
     activity.kept = Some(log.machine().kept_stats()).filter(|kept| kept.messages() > 0);
     activity.dead_letters_dropped = term.dead_letters_dropped();
     activity.consumers = queue.consumer_count();

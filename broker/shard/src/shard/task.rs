@@ -171,6 +171,7 @@ mod tests {
             ranges: vec![OffsetRange::new(Offset(0), Offset(1)); TURN_SETTLE_RANGES_MAX / 2],
             to: None,
             revocations_seen: None,
+            step: None,
             annotations: None,
             retry_after_ms: None,
             cause: Default::default(),

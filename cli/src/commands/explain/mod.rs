@@ -60,7 +60,7 @@ async fn dead_letters(client: &Client, facts: &Facts) -> Option<String> {
     let queue = &facts.condition.queue;
     let exchange = queue.dead_letters.exchange.as_ref()?;
     let described = tokio::time::timeout(COUNTS_TIMEOUT, client.describe(&queue.name)).await;
-    let waiting = described.ok()?.ok()?.counts.dead_letters_waiting;
+    let waiting = described.ok()?.ok()?.counts.pending_dead_letters();
     // The leader's findings describe the kept ones.
     let kept = tokio::time::timeout(COUNTS_TIMEOUT, kept::count(client, &queue.name)).await;
     let waiting = waiting.saturating_sub(kept.ok().and_then(Result::ok).unwrap_or(0));

@@ -127,6 +127,7 @@ impl FakeBroker {
             proof: None,
             keyed: true,
             schedules: true,
+            steps: true,
         }
     }
 }

@@ -132,6 +132,9 @@ impl Presenter {
         out.field("message_bytes_ready", ready_bytes);
         out.field("message_bytes_unacknowledged", activity.bytes - ready_bytes);
         out.field("messages_dlx", activity.dead_letters_waiting);
+        if activity.step_messages > 0 {
+            out.field("step_messages", activity.step_messages);
+        }
         if activity.dead_letters_dropped > 0 {
             out.field("dead_letters_dropped", activity.dead_letters_dropped);
         }

@@ -136,6 +136,13 @@ function view(data, browser) {
           `In transit to other queues: ${counted(queue.messages_dlx, "dead letter")}. If this lasts, check that a queue is bound to the dead-letter exchange and accepts messages.`,
         )
       : null,
+    queue.step_messages
+      ? h(
+          "p.hint",
+          null,
+          `Pipeline steps have ${counted(queue.step_messages, "message")} in transit to their targets.`,
+        )
+      : null,
     deadLetterNotice(queue, data.missingTarget),
     !explanation && keptNotice(queue.kept),
     figures(queue),

@@ -101,6 +101,7 @@ record! {
         /// Messages that are scheduled or wait for a retry.
         delayed: u64,
         /// Dead letters that their target queues have not stored yet, without those in `kept`.
+        /// They include the messages of steps whose targets were deleted.
         dead_letters_waiting: u64,
         /// Attached consumers.
         consumers: u32,
@@ -131,6 +132,8 @@ record! {
         dead_letters_dropped: u64,
         /// The message that a consumer has held longest under this leader, and the milliseconds.
         longest_hold: Option<(Offset, u64)>,
+        /// The messages that steps have published and that are on their way to their targets.
+        step_messages: u64,
     }
 }
 

@@ -66,6 +66,7 @@ fn counts() -> QueueCounts {
         dead_lettered: 0,
         dead_letters_waiting: 0,
         delayed: 0,
+        step_messages: 0,
     }
 }
 
@@ -89,6 +90,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 proof: None,
                 keyed: false,
                 schedules: false,
+                steps: false,
             }),
         ),
         (
@@ -104,6 +106,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 proof: None,
                 keyed: true,
                 schedules: false,
+                steps: false,
             }),
         ),
         (
@@ -119,6 +122,23 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 proof: None,
                 keyed: true,
                 schedules: true,
+                steps: false,
+            }),
+        ),
+        (
+            "WelcomeWithSteps",
+            BrokerFrame::Welcome(Welcome {
+                version: 1,
+                cluster: cluster(),
+                broker: BrokerId(1),
+                heartbeat_ms: 10_000,
+                frame_bytes_max: 16_842_752,
+                message_bytes_max: 16_777_216,
+                brokers: vec![address(1)],
+                proof: None,
+                keyed: true,
+                schedules: true,
+                steps: true,
             }),
         ),
         (
@@ -136,6 +156,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 )),
                 keyed: false,
                 schedules: false,
+                steps: false,
             }),
         ),
         (

@@ -13,6 +13,25 @@ fn request(request: Request) -> ClientFrame {
     ClientFrame::Request { id: RequestId(7), request }
 }
 
+fn step() -> ClientFrame {
+    let body = bytes::Bytes::from_static(b"paid");
+    let publish = StepPublish {
+        exchange: name("audit"),
+        routing_key: name("k"),
+        messages: bellwether_protocol::message::MessageBlock::from_messages([(None, body)]),
+        mandatory: true,
+    };
+    ClientFrame::Step(Step {
+        consumer: ConsumerHandle(1),
+        number: 6,
+        epoch: Epoch(4),
+        ranges: vec![OffsetRange::new(Offset(10), Offset(11))],
+        publishes: vec![publish],
+        timeout_ms: 30_000,
+        take_backs: Some(1),
+    })
+}
+
 fn read_terms() -> ReadTerms {
     let filter = StreamFilter { values: vec!["a".to_owned()], match_unfiltered: true };
     let progress = Some(super::broker::read_progress());
@@ -207,6 +226,7 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
         ),
         ("SettleAfterTakenBack", ClientFrame::Settle(Settle { consumer: ConsumerHandle(1), number: 5, epoch: Epoch(4), settlement: Settlement::Ack, ranges: vec![OffsetRange::new(Offset(10), Offset(20))], to: None, take_backs: Some(1), failure: None })),
         ("SettleWithFailure", ClientFrame::Settle(Settle { consumer: ConsumerHandle(1), number: 5, epoch: Epoch(4), settlement: Settlement::Return, ranges: vec![OffsetRange::new(Offset(10), Offset(20))], to: None, take_backs: None, failure: Some(Box::new(bellwether_protocol::client::Failure { reason: Some("busy".to_owned()), retry_after_ms: Some(30_000) })) })),
+        ("Step", step()),
         ("Heartbeat", ClientFrame::Heartbeat),
         ("Goodbye", ClientFrame::Goodbye),
     ];

@@ -231,6 +231,7 @@ impl FullBroker {
                     ranges,
                     to: None,
                     revocations_seen: None,
+                    step: None,
                     annotations: None,
                     retry_after_ms: None,
                     cause: Default::default(),

@@ -335,6 +335,7 @@ fn batch_of(queue: QueueId, base: u64, bytes: usize) -> Batch {
         messages: MessageBlock::from_messages([(None, Bytes::from(vec![base as u8; bytes]))]),
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     });
     Batch::encode(queue, Epoch(1), Offset(base), &record)
 }

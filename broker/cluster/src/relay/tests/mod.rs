@@ -167,6 +167,7 @@ impl Fixture {
             proof: None,
             keyed: false,
             schedules: false,
+            steps: false,
         };
         far.send(BrokerFrame::Welcome(welcome)).await;
         far

@@ -58,6 +58,7 @@ pub fn enqueue(queue: QueueId, epoch: u64, base: u64, bodies: &[Bytes]) -> Batch
         messages: MessageBlock::from_messages(messages),
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     });
     Batch::encode(queue, Epoch(epoch), Offset(base), &record)
 }

@@ -36,6 +36,7 @@ fn enqueue(producer: Option<(&str, u64)>, bodies: &[Vec<u8>]) -> Record {
         messages: block(bodies),
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     })
 }
 

@@ -15,7 +15,7 @@ use super::{
     annotations, backlogs, backup, clock, cursors, decode_reason, keys, links, producers,
 };
 use crate::Queue;
-use crate::dead_letters::DeadLetters;
+use crate::dead_letters::{DeadLetters, REASONS};
 use crate::expiry_index::{CHUNK_OFFSETS, ExpiryIndex};
 use crate::index::Index;
 use crate::keys::{KeyTable, Publishers};
@@ -232,7 +232,11 @@ fn decode_consumers(stored: ConsumersV7) -> Result<Consumers, RestoreError> {
 }
 
 fn decode_dead_letters(stored: DeadLettersV3, backlogs: Backlogs) -> Option<DeadLetters> {
-    let DeadLettersV3 { dead_lettered: _, next, waiting, transfer } = stored;
+    let DeadLettersV3 { dead_lettered: _, next, mut waiting, transfer } = stored;
+    let steps = match waiting.len() > REASONS.len() {
+        true => OffsetSet::from_parts(waiting.pop()?)?,
+        false => OffsetSet::default(),
+    };
     let by_reason = if waiting.is_empty() {
         Default::default()
     } else {
@@ -243,7 +247,7 @@ fn decode_dead_letters(stored: DeadLettersV3, backlogs: Backlogs) -> Option<Dead
         Some(stored) => Some(decode_transfer(stored)?),
         None => None,
     };
-    DeadLetters::restore(by_reason, current, backlogs, Seq(next))
+    DeadLetters::restore(by_reason, steps, current, backlogs, Seq(next))
 }
 
 fn decode_transfer(stored: TransferV3) -> Option<Transfer> {

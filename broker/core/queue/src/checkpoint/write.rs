@@ -136,7 +136,7 @@ fn prepend_sections(bytes: &mut Vec<u8>, state: &State) {
     if keys.is_some() || !publishers.is_empty() {
         *bytes = keys::encode(keys.as_deref(), publishers, bytes);
     }
-    if !kept_until.is_empty() {
+    if !kept_until.is_empty() || dead_letters.step_count() > 0 {
         prepend(bytes, VERSION_KEPT, &encode_times(kept_until.iter()));
     }
 }
@@ -227,8 +227,9 @@ fn encode_sizes(sizes: &Sizes) -> Vec<(u64, u64, u32)> {
 }
 
 fn encode_dead_letters(dead: &DeadLetters, dead_lettered: u64) -> DeadLettersV3 {
-    let waiting = if dead.waiting() > 0 {
-        dead.waiting_by_reason().iter().map(OffsetSet::to_parts).collect()
+    let steps = Some(dead.waiting_steps()).filter(|steps| !steps.is_empty());
+    let waiting = if dead.waiting() > 0 || steps.is_some() {
+        dead.waiting_by_reason().iter().chain(steps).map(OffsetSet::to_parts).collect()
     } else {
         Vec::new()
     };

@@ -29,7 +29,7 @@ impl Queue {
     pub fn stamp_window(&mut self, base: Offset, record: &Record, now_ms: u64) -> DeliveryWindow {
         let Some(serving) = &mut self.serving else { return DeliveryWindow::UNCHANGED };
         let arriving = match record {
-            Record::Enqueue(enqueue) => enqueue.messages.count().into(),
+            Record::Enqueue(enqueue) if enqueue.steps.is_none() => enqueue.messages.count().into(),
             Record::Release { ranges } => ranges.iter().map(|range| range.count()).sum(),
             _ => 0,
         };

@@ -10,7 +10,8 @@ use crate::ranges::merged;
 use crate::state::State;
 
 impl LeaderState {
-    /// The dead letters that count against the limits. Kept messages never do.
+    /// The dead letters that count against the limits. Kept messages never do, nor do the
+    /// messages of steps, whose consumers wait instead.
     ///
     /// For incoming dead letters, the queue's own dead letters count only if they are unroutable.
     /// Otherwise two queues that dead-letter to each other, or one that dead-letters to itself,
@@ -19,7 +20,7 @@ impl LeaderState {
         if for_dead_letters {
             self.transfers.blocked()
         } else {
-            state.dead_letters.count() - self.transfers.exempt()
+            state.dead_letters.count() - state.dead_letters.step_count() - self.transfers.exempt()
         }
     }
 

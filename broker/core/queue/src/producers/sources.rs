@@ -1,4 +1,4 @@
-//! Source queues: the producers that stand for a queue that sends dead letters or moved messages.
+//! Source queues: the producers that stand for a queue that transfers messages.
 //!
 //! The leader forgets a source once that queue is deleted. A resend may still be in transit, so the
 //! table keeps one fence for all of them. While it lasts, the leader accepts an unknown source only
@@ -43,7 +43,7 @@ impl Producers {
 
 /// The queue that publishes under `name`, if any.
 pub(crate) fn source_of(name: &ProducerName) -> Option<QueueId> {
-    if !name.is_of_dead_letters() && !name.is_of_moved() {
+    if !name.is_of_transfers() {
         return None;
     }
     let id = Uuid::try_parse(name.as_str().strip_prefix(name.owner())?).ok()?;

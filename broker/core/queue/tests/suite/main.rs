@@ -32,5 +32,6 @@ mod retries;
 mod salvage;
 mod schedules;
 mod serving;
+mod steps;
 mod streams;
 mod transfer_backlogs;

@@ -35,6 +35,7 @@ fn enqueue_with(count: u32, attributes: Vec<MessageAttributes>) -> Record {
         messages: MessageBlock::validate(bytes.into(), count).unwrap(),
         attributes,
         screening: None,
+        steps: None,
     })
 }
 

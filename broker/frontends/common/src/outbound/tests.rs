@@ -94,6 +94,7 @@ impl Cluster {
             messages: attempt.messages.clone(),
             attributes: Vec::new(),
             screening: None,
+            steps: None,
         });
         queue.apply(queue.applied(), &record, &mut Vec::new()).unwrap();
         bodies.extend(attempt.messages.iter().map(|message| message.body[0]));

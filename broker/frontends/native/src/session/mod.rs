@@ -7,6 +7,8 @@ mod publish;
 mod relay_origin;
 mod sender;
 mod settle;
+mod step;
+mod step_routes;
 mod subscribers;
 
 use std::collections::HashMap;
@@ -123,6 +125,8 @@ pub(super) struct Session<S> {
     counted: CountedConnection,
     /// Settles not yet sent, by shard.
     settles: Vec<Vec<ConsumerSettle>>,
+    /// When a step last waited for the catalog.
+    step_refreshed_at: Option<tokio::time::Instant>,
     pub requests: JoinSet<Finished>,
     pub lookups: LookupQueue,
     /// Reading is paused: see [`Session::must_pause_reading`].
@@ -242,6 +246,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             reply_queues: HashMap::new(),
             ephemeral,
             settles: (0..service.shards.shards()).map(|_| Vec::new()).collect(),
+            step_refreshed_at: None,
             requests: JoinSet::new(),
             lookups: LookupQueue::default(),
             reading_paused: false,
@@ -518,6 +523,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         match frame {
             ClientFrame::Publish(publish) => self.publish(publish),
             ClientFrame::Settle(settle) => self.settle(settle, RequeueCause::Failed, None),
+            ClientFrame::Step(step) => self.step(step).await,
             ClientFrame::Request { id, request } => {
                 // Preserve order: a detach must not overtake earlier settles, nor a purge earlier
                 // publishes. Settles go first, because they may free a publish's key.
@@ -599,6 +605,7 @@ fn frame_cost(frame: &ClientFrame) -> usize {
         ClientFrame::Request { .. } | ClientFrame::UnreadableRequest { .. } => {
             REQUEST_COST_IN_FRAMES
         }
+        ClientFrame::Step(step) => 1 + step.publishes.len() / KEYS_PER_FRAME_COST,
         ClientFrame::Publish(publish) if publish.messages.is_keyed() => {
             1 + publish.messages.count() as usize / KEYS_PER_FRAME_COST
         }

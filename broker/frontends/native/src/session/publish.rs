@@ -12,7 +12,7 @@ use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::hidden_headers::mark_as_copies;
 use bellwether_protocol::ids::{Offset, QueueId};
-use bellwether_protocol::names::ExchangeName;
+use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_routing::Targets;
 use bellwether_shard::names::ephemeral;
@@ -66,12 +66,28 @@ pub(super) struct PublishState {
 
 /// A target that exists, although the coordinator may not have it yet.
 #[derive(Clone, PartialEq, Eq)]
-enum Unwritten {
+pub(super) enum Unwritten {
     ServerNamedQueue(QueueId),
     BuiltInExchange(ExchangeName),
 }
 
+impl Unwritten {
+    /// The target of this address, if it is of such a kind.
+    pub fn of(exchange: &ExchangeName, routing_key: &RoutingKey) -> Option<Unwritten> {
+        if exchange.is_default() {
+            return ephemeral::named(routing_key.as_str()).map(Unwritten::ServerNamedQueue);
+        }
+        built_in_exchange(exchange).map(|_| Unwritten::BuiltInExchange(exchange.clone()))
+    }
+}
+
 impl PublishState {
+    /// Counts messages that a step publishes to `queues` queues.
+    pub fn count_step_publish(&mut self, publish: &Publish, messages: u32, queues: usize) {
+        self.exchange_counts.add(&publish.exchange, messages, queues, publish.mandatory);
+        self.meter.add(Instant::now(), messages.into());
+    }
+
     /// Gives up spare capacity.
     pub fn shrink(&mut self) {
         self.routes.shrink();
@@ -303,10 +319,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 
     fn unwritten_target(&self, publish: &Publish) -> Option<Unwritten> {
         let (exchange, routing_key) = self.publisher.address_of(publish);
-        if exchange.is_default() {
-            return ephemeral::named(routing_key.as_str()).map(Unwritten::ServerNamedQueue);
-        }
-        built_in_exchange(exchange).map(|_| Unwritten::BuiltInExchange(exchange.clone()))
+        Unwritten::of(exchange, routing_key)
     }
 
     fn refresh_catalog(&mut self, target: Option<Unwritten>) {
@@ -314,24 +327,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let (service, inbox) = (Arc::clone(&self.service), Arc::clone(&self.inbox));
         let host = self.host.clone();
         self.requests.spawn(async move {
-            match (target, &service.relay) {
-                (Some(Unwritten::ServerNamedQueue(queue)), Some(relay)) => {
-                    let deadline = tokio::time::Instant::now() + CATALOG_REFRESH_TIMEOUT;
-                    service.declarations.finish_create(queue, None, deadline).await;
-                    relay.flush_owners(&[queue]).await;
-                }
-                (Some(Unwritten::BuiltInExchange(exchange)), _) => {
-                    // After an error, routing refuses the publish.
-                    if let Err(error) = service.topology.store_built_in(&host, &exchange).await {
-                        tracing::debug!(%exchange, error = error.message, "could not store a built-in exchange");
-                    }
-                }
-                (Some(Unwritten::ServerNamedQueue(_)), None) | (None, _) => {}
-            }
-            tokio::join!(
-                service.catalog.try_catch_up(CATALOG_REFRESH_TIMEOUT),
-                service.catalog.routing_gate().wait(ROUTING_GATE_TIMEOUT),
-            );
+            catch_up(&service, &host, target).await;
             inbox.add(|events| events.catalog_refreshed = true);
             Finished::Other
         });
@@ -558,6 +554,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
         self.publishing.bytes_open = open;
     }
+}
+
+/// Has `target` written, and then waits until the catalog is current.
+pub(super) async fn catch_up(service: &Service, host: &VirtualHost, target: Option<Unwritten>) {
+    match (target, &service.relay) {
+        (Some(Unwritten::ServerNamedQueue(queue)), Some(relay)) => {
+            let deadline = tokio::time::Instant::now() + CATALOG_REFRESH_TIMEOUT;
+            service.declarations.finish_create(queue, None, deadline).await;
+            relay.flush_owners(&[queue]).await;
+        }
+        (Some(Unwritten::BuiltInExchange(exchange)), _) => {
+            // After an error, routing refuses the publish.
+            if let Err(error) = service.topology.store_built_in(host, &exchange).await {
+                tracing::debug!(%exchange, error = error.message, "could not store a built-in exchange");
+            }
+        }
+        (Some(Unwritten::ServerNamedQueue(_)), None) | (None, _) => {}
+    }
+    tokio::join!(
+        service.catalog.try_catch_up(CATALOG_REFRESH_TIMEOUT),
+        service.catalog.routing_gate().wait(ROUTING_GATE_TIMEOUT),
+    );
 }
 
 /// The producer spans in this frame that request tracing.

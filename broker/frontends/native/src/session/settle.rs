@@ -8,6 +8,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::ConsumerHandle;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::{ConsumerSettle, ShardInput};
+use bellwether_shard::shard::step::StepInput;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Session;
@@ -19,10 +20,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         cause: RequeueCause,
         annotations: Option<Box<bytes::Bytes>>,
     ) {
+        self.settle_with_step(settle, cause, annotations, Ok(None));
+    }
+
+    /// `step` is what a step adds to this ack, or the reason why it is refused.
+    pub(super) fn settle_with_step(
+        &mut self,
+        settle: Settle,
+        cause: RequeueCause,
+        annotations: Option<Box<bytes::Bytes>>,
+        step: Result<Option<Box<StepInput>>, ErrorBody>,
+    ) {
         let terms = self.consumers.get(&settle.consumer).map(|outlet| outlet.terms);
-        let to = self
-            .check_retry_delay(&settle)
-            .and_then(|()| self.move_target(&settle, terms.unwrap_or_default()));
+        let (step, checked) = match step {
+            Ok(step) => (step, self.check_retry_delay(&settle)),
+            Err(error) => (None, Err(error)),
+        };
+        let to = checked.and_then(|()| self.move_target(&settle, terms.unwrap_or_default()));
         let Settle {
             consumer,
             number,
@@ -62,6 +76,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     ranges,
                     to: to.ok().flatten(),
                     revocations_seen,
+                    step,
                 };
                 self.settles[self.service.shards.shard_of(queue)].push(settle);
                 return;

@@ -22,6 +22,7 @@ fn batch(world: &World, base: u64, messages: MessageBlock) -> Batch {
         messages,
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     });
     Batch::encode(world.orders, Epoch(1), Offset(base), &record)
 }

@@ -43,7 +43,9 @@ impl ReplicatedLog {
     /// as it left. Kept messages do not count.
     pub fn has_pending_dead_letters(&self) -> bool {
         let end = self.term.as_ref().map(|term| term.dead_letters_end);
-        self.machine.pending_dead_letters() > 0 || Some(self.machine.applied()) < end
+        self.machine.pending_dead_letters() > 0
+            || self.machine.has_step_messages()
+            || Some(self.machine.applied()) < end
     }
 
     fn append_batch(&mut self, ctx: &mut ShardContext, record: &Record) -> Offset {

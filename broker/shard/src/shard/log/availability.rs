@@ -43,7 +43,7 @@ impl ReplicatedLog {
     }
 
     /// Checks that the queue accepts new messages of `class`.
-    pub(super) fn check_accepts_publishes(
+    pub fn check_accepts_publishes(
         &self,
         ctx: &ShardContext,
         class: QueueClass,

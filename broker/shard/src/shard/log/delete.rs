@@ -55,6 +55,8 @@ enum DeleteBlocker {
     /// Moved messages have not reached their target queues, though the move was already confirmed
     /// (guarantee G1).
     PendingMoves,
+    /// The same for the messages of steps (guarantee G31). New steps wait meanwhile.
+    StepMessages,
 }
 
 impl ReplicatedLog {
@@ -75,7 +77,7 @@ impl ReplicatedLog {
         if let Some(blocker) = self.delete_blocker()
             && let Some(term) = &mut self.term
         {
-            if let DeleteBlocker::PendingMoves = blocker {
+            if let DeleteBlocker::PendingMoves | DeleteBlocker::StepMessages = blocker {
                 ctx.guards.held(Guard::DeletionWaitsForMessageTransfer);
             }
             term.deletion.held = Some((request, ctx.now + DELETE_WAIT_MAX));
@@ -98,7 +100,9 @@ impl ReplicatedLog {
         match (self.replica.has_pending_cas(), self.machine.is_moving()) {
             (true, _) => Some(DeleteBlocker::PendingStateChange),
             (false, true) => Some(DeleteBlocker::PendingMoves),
-            (false, false) => None,
+            (false, false) => {
+                self.machine.has_step_messages().then_some(DeleteBlocker::StepMessages)
+            }
         }
     }
 
@@ -187,6 +191,14 @@ impl DeleteBlocker {
                     "messages moved from queue {name} have not been accepted by their target \
                      queues yet; nothing was deleted: free capacity in those queues, or delete \
                      them to bring the messages back, then try again"
+                );
+                ErrorBody::not_done(ErrorCode::InUse, text)
+            }
+            DeleteBlocker::StepMessages => {
+                let text = format!(
+                    "messages that the steps of queue {name} have published have not been accepted \
+                     by their target queues yet; nothing was deleted: free capacity in those \
+                     queues, or delete them to give the messages up, then try again"
                 );
                 ErrorBody::not_done(ErrorCode::InUse, text)
             }

@@ -111,6 +111,7 @@ impl ReplicatedLog {
             messages,
             attributes,
             screening: None,
+            steps: None,
         }
     }
 

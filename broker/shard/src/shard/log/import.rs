@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellwether_log::{
     BackupRecord, Enqueue, Import, MessageAttributes, MessageState, ProducerSequence, Record,
-    RemovalReason,
+    RemovalReason, StepAddress,
 };
 use bellwether_protocol::client::RESTORE_HOLDER;
 use bellwether_protocol::deduplication::widen_all_marks;
@@ -79,6 +79,10 @@ impl ReplicatedLog {
             let time_ms = time_ms.min(now_ms).max(earliest_ms);
             if is_stream {
                 earliest_ms = time_ms;
+            }
+            if run.state.departure.as_ref().is_some_and(|it| it.reason == DepartureReason::Step) {
+                self.append_restored(ctx, &step_record(run, targets, time_ms));
+                continue;
             }
             let stays = run.state.departure.is_none();
             let mut enqueue = self.enqueue_of(ctx, run, time_ms);
@@ -192,6 +196,10 @@ impl ReplicatedLog {
                 DepartureReason::Dropped => RemovalReason::Dropped,
                 DepartureReason::Rejected => RemovalReason::Rejected,
                 DepartureReason::Moved => RemovalReason::Moved,
+                // Their record says where they go, so they take the state that changes nothing.
+                DepartureReason::Step => {
+                    return MessageState::Unsettled { returns: 0, retry_ms: None };
+                }
             },
             targets: departure.targets.iter().filter_map(|name| ids.get(name).copied()).collect(),
             time_ms: self.clock_offsets().log_time_ms(departure.time_ms).min(now_ms),
@@ -234,7 +242,16 @@ impl ReplicatedLog {
             name: ProducerName::of_dead_letters(QueueId(uuid::Uuid::nil())),
             first: Seq(ctx.logs.end(self.id).0),
         });
-        Enqueue { producer, time_ms, exchange, routing_key, messages, attributes, screening: None }
+        Enqueue {
+            producer,
+            time_ms,
+            exchange,
+            routing_key,
+            messages,
+            attributes,
+            screening: None,
+            steps: None,
+        }
     }
 
     /// The log time that is as far from now as `unix_ms` is. The log stores 0 for "never".
@@ -243,4 +260,13 @@ impl ReplicatedLog {
             .saturating_sub_signed(self.clock_offsets().current().offset_ms)
             .clamp(1, TIME_MS_MAX)
     }
+}
+
+/// The record for saved messages of steps, which wait for a transfer to the targets that lack them.
+fn step_record(run: SavedRun, ids: &BTreeMap<QueueName, QueueId>, time_ms: u64) -> Record {
+    let targets: Vec<_> = run.targets().iter().filter_map(|name| ids.get(name).copied()).collect();
+    let SavedRun { exchange, routing_key, messages, .. } = run;
+    // The backup does not say whether a delayed exchange may drop them.
+    let address = StepAddress { exchange, routing_key, targets, is_mandatory: true };
+    Record::Enqueue(Enqueue::of_steps(time_ms, Vec::new(), vec![(address, messages)]))
 }

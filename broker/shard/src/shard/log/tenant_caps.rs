@@ -6,6 +6,7 @@
 
 use bellwether_protocol::client::stats::LimitUse;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::ProducerName;
 use bellwether_queue::OwnProducer;
 
 use super::{ReplicatedLog, retryable_for_amqp};
@@ -51,7 +52,7 @@ impl ReplicatedLog {
             return Ok(());
         }
         let producer = publish.producer.as_ref();
-        let is_transfer = producer.is_some_and(|it| it.is_of_dead_letters() || it.is_of_moved());
+        let is_transfer = producer.is_some_and(ProducerName::is_of_transfers);
         let may_overshoot = publish.sender.as_ref().is_some_and(|sender| sender.may_overshoot);
         let full_host = if is_transfer || may_overshoot { None } else { self.full_host(ctx) };
         let Some(text) = full_host.or_else(|| self.reached_cap(ctx, publish, is_transfer)) else {

@@ -42,6 +42,7 @@ fn messages(first: u64, count: u64) -> Record {
         messages: MessageBlock::from_messages((0..count).map(|_| (None, Bytes::from("body")))),
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     })
 }
 

@@ -71,7 +71,7 @@ pub(super) fn of_messages(enqueue: &Enqueue) -> Vec<Identities> {
             *by_origin = origin_identity(&producer.name, seq, &message.body);
         }
         // Several transferred messages may share a key, and all of them arrive (guarantee G26).
-        if producer.name.is_of_dead_letters() || producer.name.is_of_moved() {
+        if producer.name.is_of_transfers() {
             return all;
         }
     }

@@ -60,6 +60,9 @@ pub fn read_page(
 
 /// The batch's messages, in runs that share their state.
 fn runs_of(batch: &Batch, enqueue: &Enqueue) -> SavedPage {
+    if enqueue.steps.is_some() {
+        return runs_of_steps(batch, enqueue);
+    }
     let mut runs = SavedPage::default();
     let mut messages = enqueue.messages.clone();
     let mut first = batch.base();
@@ -77,6 +80,29 @@ fn runs_of(batch: &Batch, enqueue: &Enqueue) -> SavedPage {
             first = first.plus(count.into());
             left -= count;
         }
+    }
+    runs
+}
+
+/// The messages of steps must not become messages of the queue (guarantee G31). Without targets,
+/// they are routed by their addresses.
+fn runs_of_steps(batch: &Batch, enqueue: &Enqueue) -> SavedPage {
+    let reason = DepartureReason::Step;
+    let departure = Departure { reason, targets: Vec::new(), time_ms: 0, is_stored: false };
+    let state = SavedState { departure: Some(departure), ..SavedState::default() };
+    let mut runs = SavedPage::default();
+    let mut next = batch.base();
+    for (address, messages) in enqueue.clone().into_step_parts() {
+        let first = next;
+        next = first.plus(messages.count().into());
+        runs.0.push(SavedRun {
+            first,
+            time_ms: enqueue.time_ms,
+            exchange: address.exchange,
+            routing_key: address.routing_key,
+            messages,
+            state: state.clone(),
+        });
     }
     runs
 }

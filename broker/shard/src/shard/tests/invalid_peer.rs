@@ -33,6 +33,7 @@ fn messages_in(count: u32, bytes: impl AsRef<[u8]>) -> Record {
         messages: MessageBlock::from_trusted(count, Bytes::copy_from_slice(bytes.as_ref())),
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     })
 }
 

@@ -234,6 +234,7 @@ async fn leader_accepts_no_publishes_or_settles_during_a_handover() {
         ranges,
         to: None,
         revocations_seen: None,
+        step: None,
         annotations: None,
         retry_after_ms: None,
         cause: Default::default(),

@@ -182,6 +182,7 @@ fn settle(number: u64, settlement: Settlement, (first, end): (u64, u64)) -> Cons
         ranges: vec![OffsetRange::new(Offset(first), Offset(end))],
         to: (settlement == Settlement::Move).then_some(MOVE_TARGET),
         revocations_seen: None,
+        step: None,
         annotations: None,
         retry_after_ms: None,
         cause: Default::default(),

@@ -237,6 +237,7 @@ impl Served {
             ranges: vec![OffsetRange::new(Offset(offset), Offset(offset + 1))],
             to: None,
             revocations_seen: None,
+            step: None,
             annotations: None,
             retry_after_ms: None,
             cause: Default::default(),

@@ -117,6 +117,7 @@ impl ExclusiveFixture {
             settlement,
             to: None,
             revocations_seen: None,
+            step: None,
             annotations: None,
             retry_after_ms: None,
             cause: Default::default(),

@@ -83,6 +83,7 @@ impl Leading {
             ranges: vec![OffsetRange::new(Offset(offset), Offset(offset + 1))],
             to: None,
             revocations_seen: None,
+            step: None,
             annotations: None,
             retry_after_ms: None,
             cause: Default::default(),

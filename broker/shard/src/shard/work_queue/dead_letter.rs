@@ -1,5 +1,5 @@
-//! Transfers on the source queue: the leader sends dead letters and moved messages in small batches,
-//! and removes them once their target queues have them.
+//! Transfers on the source queue: the leader sends dead letters, moved messages and the messages of
+//! steps in small batches, and removes them once their target queues have them.
 //!
 //! One *current* transfer goes to all its targets. What a target does not store at once joins that
 //! target's *backlog*, so that the next transfer can start. Each step is a log record, so a new

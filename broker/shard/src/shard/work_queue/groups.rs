@@ -7,7 +7,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::groups::{
     GROUP_BY_ARGUMENT, GROUP_KEY_BYTES_MAX, GroupBy, check_group_key,
 };
-use bellwether_protocol::names::RoutingKey;
+use bellwether_protocol::names::{ProducerName, RoutingKey};
 use bytes::Bytes;
 
 use crate::shard::input::QueuePublish;
@@ -21,8 +21,7 @@ pub(super) fn group_of(group_by: &GroupBy, key: &RoutingKey, headers: Option<&By
 /// be told, and they would block the ones behind them.
 pub(super) fn check_keys(log: &ReplicatedLog, publish: &QueuePublish) -> Result<(), ErrorBody> {
     let Some(group_by) = &log.definition().behavior.group_by else { return Ok(()) };
-    if publish.producer.as_ref().is_some_and(|name| name.is_of_dead_letters() || name.is_of_moved())
-    {
+    if publish.producer.as_ref().is_some_and(ProducerName::is_of_transfers) {
         return Ok(());
     }
     let headers = publish.messages.iter().filter_map(|message| message.headers);

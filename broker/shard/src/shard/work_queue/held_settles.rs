@@ -122,6 +122,7 @@ mod tests {
             ranges: vec![OffsetRange::new(Offset(number), Offset(number + 1))],
             to: None,
             revocations_seen: None,
+            step: None,
             annotations: None,
             retry_after_ms: None,
             cause: Default::default(),

@@ -52,14 +52,17 @@ pub(super) fn check_capacity(
     producer: Option<&ProducerName>,
     full: Option<String>,
 ) -> Result<(), ErrorBody> {
-    let is_of_queue = |name: &ProducerName| name.is_of_dead_letters() || name.is_of_moved();
-    let for_letters = producer.is_some_and(is_of_queue);
+    let for_letters = producer.is_some_and(ProducerName::is_of_transfers);
     let error = |log: &ReplicatedLog, full: String| {
         let text = format!("queue {} is full: {full}; consume some, then send again", log.name());
         ErrorBody::not_done(ErrorCode::QueueFull, text)
     };
     if let Some(backlog) = full.or_else(|| log.machine_mut().dead_letter_backlog(for_letters)) {
         return Err(retryable_for_amqp(error(log, backlog), producer));
+    }
+    // Only its steps may be able to drain the queue.
+    if producer.is_some_and(|name| name.is_of_steps_in(log.id())) {
+        return Ok(());
     }
     // RabbitMQ delivers before it counts, so a burst that the consumers can take is not refused.
     let after_dispatch = producer.is_some_and(is_amqp_producer)

@@ -100,6 +100,11 @@ impl PendingMoves {
         self.waiting.into_iter().map(|settle| (settle.consumer, settle.number))
     }
 
+    /// Whether a settle of this consumer waits.
+    pub fn has_waiting(&self, key: ConsumerKey) -> bool {
+        self.consumers.contains(&key)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

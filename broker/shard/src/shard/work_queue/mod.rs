@@ -24,6 +24,7 @@ pub(super) mod requeue;
 mod schedule;
 pub(super) mod service;
 mod settle;
+mod steps;
 
 use std::time::Duration;
 

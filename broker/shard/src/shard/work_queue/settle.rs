@@ -1,5 +1,5 @@
-//! Settles on the leader: acks, rejects and requeues. The settles of one turn become one record of
-//! each kind, and are confirmed once it is committed (G3).
+//! Settles on the leader: acks, rejects, requeues and steps. The settles of one turn become one
+//! record of each kind, and are confirmed once it is committed (G3).
 //!
 //! If a new leader neither has an earlier settle nor accepts it again, the outcome is unknown: a
 //! later unclean election could bring its record back.
@@ -19,14 +19,17 @@ use super::ack_delay::AckDelay;
 use super::consumers::Consumers;
 use super::length_limit::has_length_limit;
 use super::requeue::{append_outcomes, requeue_time_ms};
+use super::steps::{self, StepBatch};
 use crate::shard::context::ShardContext;
 use crate::shard::input::ConsumerSettle;
 use crate::shard::log::{ReplicatedLog, SettleId, Waiter};
+use crate::shard::step::StepMessages;
 
 /// The settles that are accepted but not appended yet.
 #[derive(Default)]
 pub(super) struct Settles {
     batch: SettleBatch,
+    steps: StepBatch,
     /// The end of the last record of settles.
     end: Offset,
     delay: AckDelay,
@@ -104,6 +107,49 @@ impl Settles {
         ctx.touch(log.id());
     }
 
+    /// Like [`Settles::add`] for the ack of a step, with its messages or the reason why it fails.
+    pub fn add_step(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        consumers: &mut Consumers,
+        settle: &ConsumerSettle,
+        messages: Result<StepMessages, String>,
+    ) {
+        let (key, id) = (settle.consumer, (settle.consumer, settle.number));
+        if !consumers.contains(key) {
+            return;
+        }
+        let messages = match messages {
+            Ok(messages) => messages,
+            Err(why) => return steps::release(log, ctx, consumers, settle, &why),
+        };
+        // Only the one holder of a message gets past this, so at most one step for it counts (G31).
+        let checked = consumers.check_delivered(ctx, key, &settle.ranges);
+        let acked = match checked
+            .and_then(|()| log.machine_mut().settle(key.0, settle.epoch, &settle.ranges))
+        {
+            Ok(acked) => acked,
+            Err(error) => return consumers.fail_settle(id, error),
+        };
+        let count = log.count_settled(ctx, Settlement::Ack, &acked);
+        log.machine_mut().release_keys(&acked);
+        // All of the batch, because a settle that is still in it may be reported as not done (G11).
+        if !self.steps.has_room_for(&acked, &messages) {
+            self.append(log, ctx);
+        }
+        self.steps.add(log, ctx, acked, messages);
+        self.batch.to_confirm.push(id);
+        self.batch.may_be_awaited = true;
+        consumers.release(log, key, count);
+        ctx.touch(log.id());
+    }
+
+    /// The steps that are accepted but not appended yet.
+    pub fn steps(&self) -> &StepBatch {
+        &self.steps
+    }
+
     /// Appends the batch, unless it has only acks that can share a later record. This is the one
     /// place that decides it. An ack frees its prefetch at once, whereas a requeued message, the
     /// next one of a group and a read that `is_awaited` by its client all need the commit.
@@ -115,7 +161,8 @@ impl Settles {
     ) {
         let has_published = self.delay.note_turn(ctx.now, log.counters().published_messages);
         let SettleBatch { acks, rejects, requeues, .. } = &self.batch;
-        let are_acks = !acks.is_empty() && rejects.is_empty() && requeues.is_empty();
+        let has_steps = !self.steps.is_empty();
+        let are_acks = (!acks.is_empty() || has_steps) && rejects.is_empty() && requeues.is_empty();
         let is_urgent = is_awaited || !are_acks || log.definition().behavior.group_by.is_some();
         if is_urgent || log.replica().leader_epoch().is_none() {
             return self.append(log, ctx);
@@ -124,7 +171,7 @@ impl Settles {
             return ctx.waves.hold_acks(log.id());
         }
         let is_record_in_flight = self.end > log.replica().log().high_watermark;
-        if !is_record_in_flight && (has_published || !self.try_delay(log, ctx.now)) {
+        if !is_record_in_flight && (has_published || has_steps || !self.try_delay(log, ctx.now)) {
             self.append(log, ctx);
         }
     }
@@ -161,6 +208,7 @@ impl Settles {
             return;
         }
         let batch = std::mem::take(&mut self.batch);
+        self.steps.append(log, ctx);
         let acks = settle_record(SettleKind::Ack, batch.acks);
         let rejects = match batch.rejects.is_empty() {
             true => None,

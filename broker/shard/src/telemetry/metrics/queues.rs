@@ -585,6 +585,7 @@ mod tests {
                 dead_lettered: 0,
                 dead_letters_waiting: 0,
                 delayed: 0,
+                step_messages: 0,
             },
             counters: QueueCounters::default(),
             replicas: 3,

@@ -105,6 +105,7 @@ fn records() -> Vec<(&'static str, Record)> {
             messages: MessageBlock::from_messages(messages),
             attributes: Vec::new(),
             screening: None,
+            steps: None,
         })
     };
     let name = ProducerName::new("billing").expect("the name is valid");
@@ -134,6 +135,7 @@ fn keyed_enqueue() -> Record {
         messages: messages.with_keys(keys).expect("there is one key per message"),
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     })
 }
 

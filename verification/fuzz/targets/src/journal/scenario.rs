@@ -192,6 +192,7 @@ fn enqueue(queue: QueueId, epoch: u64, base: Offset, bodies: Vec<Bytes>) -> Batc
         messages: MessageBlock::from_messages(bodies.into_iter().map(|body| (None, body))),
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     });
     Batch::encode(queue, Epoch(epoch), base, &record)
 }

@@ -352,7 +352,7 @@ impl World {
                     RemovalReason::Expired => self.expired += gone.len() as u64,
                     RemovalReason::Undeliverable => self.undeliverable += gone.len() as u64,
                     RemovalReason::Dropped => self.dropped += gone.len() as u64,
-                    RemovalReason::Rejected | RemovalReason::Moved => {
+                    RemovalReason::Rejected | RemovalReason::Moved | RemovalReason::Step => {
                         panic!("a rejected message must be settled or dead-lettered")
                     }
                 }

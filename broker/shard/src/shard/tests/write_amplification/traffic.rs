@@ -161,6 +161,7 @@ fn enqueue(count: u64, body: &[u8]) -> Enqueue {
         messages: MessageBlock::from_messages(messages),
         attributes: Vec::new(),
         screening: None,
+        steps: None,
     }
 }
 

@@ -22,6 +22,10 @@ impl Fallback {
         definition: &QueueDefinition,
         dead: DeadMessages,
     ) -> Vec<(Fallback, DeadMessages)> {
+        // A step's message is never dropped, whatever the queue does with its dead letters (G31).
+        if dead.step.is_some() {
+            return vec![(Fallback::Wait, dead)];
+        }
         let of_message = |message| Fallback::of(definition, dead.reason, &message);
         let fallbacks: Vec<_> = dead.messages.iter().map(of_message).collect();
         let mut rest = dead;
@@ -57,6 +61,7 @@ impl Fallback {
             RemovalReason::Expired | RemovalReason::Dropped | RemovalReason::Moved => {
                 Fallback::Drop
             }
+            RemovalReason::Step => Fallback::Wait,
         }
     }
 }

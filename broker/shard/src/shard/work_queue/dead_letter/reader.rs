@@ -19,6 +19,8 @@ const TRANSFER_BYTES_MAX: usize = 256 * 1024;
 /// Maximum bytes per transfer from a delay queue, where each batch may hold only one message that
 /// is due.
 const DELAYED_TRANSFER_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum bytes per transfer while there are messages of steps, which are a pipeline's whole traffic.
+const STEP_TRANSFER_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// How long a silent target is waited for before its messages are sent again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -117,6 +119,7 @@ impl Reader {
 pub(super) fn bytes_max(log: &ReplicatedLog) -> usize {
     match log.definition().behavior.is_delay_queue {
         true => DELAYED_TRANSFER_BYTES_MAX,
+        false if log.machine().step_messages() > 0 => STEP_TRANSFER_BYTES_MAX,
         false => TRANSFER_BYTES_MAX,
     }
 }

@@ -114,7 +114,7 @@ impl Routing {
         'dead: for (fallback, dead) in &dead {
             let mut first = dead.first;
             let is_retry = matches!(fallback, Fallback::Keep(KeptCause::Retry { .. }));
-            if is_retry || !has_exchange {
+            if is_retry || !has_exchange && dead.step.is_none() {
                 let run = OffsetRange::new(first, first.plus(dead.messages.count().into()));
                 match is_retry {
                     true => skip(log, ctx, (*fallback, dead), run, &batches),
@@ -174,7 +174,8 @@ impl Routing {
             }
         }
         if aside > 0 {
-            self.note_unroutable(log, ctx, source, version);
+            let are_steps = dead.iter().any(|(_, dead)| dead.step.is_some());
+            self.note_unroutable(log, ctx, (source, are_steps), version);
         }
         if ctx.brokers.is_finalized
             && let Some(record) = log.machine().keep_record(letters)
@@ -197,7 +198,7 @@ impl Routing {
         &mut self,
         log: &ReplicatedLog,
         ctx: &mut ShardContext,
-        source: &SourceQueue,
+        (source, are_steps): (&SourceQueue, bool),
         version: u64,
     ) {
         let aside = log.machine().unroutable_count();
@@ -211,7 +212,16 @@ impl Routing {
         if is_only_kept && self.release.is_waiting() {
             return;
         }
-        if ctx.dead_letter_warning.record(ctx.now).is_some() {
+        if ctx.dead_letter_warning.record(ctx.now).is_none() {
+            return;
+        }
+        if are_steps {
+            tracing::warn!(
+                queue = %source.name, messages = aside,
+                "the targets of a step's messages were deleted; they are kept as dead letters until \
+                 their address routes to a queue again"
+            );
+        } else {
             tracing::warn!(
                 queue = %source.name, exchange = %source.exchange, messages = aside,
                 "dead letters are unroutable; they are kept until the dead-letter exchange exists \

@@ -26,6 +26,7 @@ use super::message_move::PendingMoves;
 use super::options::leader_options;
 use super::schedule::Releases;
 use super::settle::Settles;
+use super::steps::WaitingSteps;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
 use crate::shard::dead_letter_port::BlockedTarget;
@@ -42,6 +43,7 @@ pub struct WorkQueue {
     settles: Settles,
     held_settles: HeldSettles,
     moves: PendingMoves,
+    steps: WaitingSteps,
     barriers: Barriers,
     expiry: ExpiryTimers,
     releases: Releases,
@@ -134,8 +136,9 @@ impl Service for WorkQueue {
     ) {
         unknown.into_iter().for_each(|(settle, error)| self.consumers.fail_settle(settle, error));
         self.refuse_held(queue, error);
-        let WorkQueue { mut consumers, settles, moves, .. } = *self;
-        for settle in settles.into_unappended().into_iter().chain(moves.into_waiting()) {
+        let WorkQueue { mut consumers, settles, moves, steps, .. } = *self;
+        let waiting = moves.into_waiting().chain(steps.into_waiting());
+        for settle in settles.into_unappended().into_iter().chain(waiting) {
             consumers.fail_settle(settle, handover_error(queue));
         }
         consumers.close_all(error);
@@ -180,6 +183,7 @@ impl Service for WorkQueue {
     fn process_waiting(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         let is_reading = self.dead_letters.is_reading();
         self.moves.process(log, ctx, &mut self.consumers, &mut self.settles, is_reading);
+        self.process_steps(log, ctx);
         self.attach_handler().process_held(log, ctx);
     }
 
@@ -232,6 +236,7 @@ impl Service for WorkQueue {
             self.releases.next_at(),
             self.removal_at,
             self.settles.next_at(),
+            self.steps.next_at(),
             self.dead_letters.next_at(log),
             self.usage.due_at(log, self.users()),
             Consumers::overdue_at(log),
@@ -363,6 +368,7 @@ impl WorkQueue {
             settles: Settles::default(),
             held_settles: HeldSettles::default(),
             moves: PendingMoves::default(),
+            steps: WaitingSteps::default(),
             barriers: Barriers::default(),
             expiry: ExpiryTimers::default(),
             releases: Releases::default(),

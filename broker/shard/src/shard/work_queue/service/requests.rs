@@ -19,6 +19,7 @@ use crate::shard::work_queue::consumers::Departure;
 use crate::shard::work_queue::dead_letter::DeadLetters;
 use crate::shard::work_queue::held_settles::handover_error;
 use crate::shard::work_queue::requeue::{append_outcomes, requeue_time_ms, without_removal};
+use crate::shard::work_queue::steps::Neighbours;
 use crate::shard::work_queue::{chosen, groups, schedule};
 
 impl WorkQueue {
@@ -93,12 +94,60 @@ impl WorkQueue {
             self.consumers.close(key, error);
             return self.detach(log, ctx, key);
         }
+        let others = Neighbours { moves: &self.moves, settles: &self.settles };
+        if !self.steps.must_defer(log, ctx, &others, &settle) {
+            return self.settle_in_turn(log, ctx, settle);
+        }
+        if !self.consumers.contains(key) || self.steps.defer(log, ctx, settle) {
+            return ctx.touch(log.id());
+        }
+        self.close_overloaded(log, ctx, key);
+    }
+
+    /// Processes the steps that need not wait any longer, and the settles behind them.
+    pub(super) fn process_steps(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        if !self.steps.begin_pass(ctx.now) || !log.may_append() {
+            return;
+        }
+        let mut has_processed = false;
+        loop {
+            let others = Neighbours { moves: &self.moves, settles: &self.settles };
+            let Some(settle) = self.steps.next_ready(log, ctx, &others) else { break };
+            self.settle_in_turn(log, ctx, settle);
+            has_processed = true;
+        }
+        if has_processed {
+            self.settles.append(log, ctx);
+        }
+    }
+
+    /// Handles a settle that waits for no step.
+    fn settle_in_turn(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        mut settle: ConsumerSettle,
+    ) {
+        let key = settle.consumer;
+        if let Some(step) = settle.step.take() {
+            return self.settles.add_step(log, ctx, &mut self.consumers, &settle, step.messages);
+        }
         if !self.moves.must_defer(log, ctx, &settle) {
             return self.settles.add(log, ctx, &mut self.consumers, &settle);
         }
         if self.moves.defer(log, settle) {
             return ctx.touch(log.id());
         }
+        self.close_overloaded(log, ctx, key);
+    }
+
+    /// Closes a consumer whose settle has no room to wait. It claims its messages again.
+    fn close_overloaded(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        key: ConsumerKey,
+    ) {
         if self.consumers.contains(key) {
             self.consumers.close(key, handover_error(log.name()));
             self.usage.consumers_redirected(ctx.now);
@@ -163,7 +212,7 @@ impl WorkQueue {
     }
 
     /// Applies the deferred acks and requeues of a departing consumer. The messages of its deferred
-    /// moves and rejects are requeued with the rest. It must be removed in the same step, because a
+    /// moves, rejects and steps are requeued with the rest. It must be removed in the same step, because a
     /// cumulative confirm would cover those too (G3).
     fn finish_deferred(
         &mut self,
@@ -171,7 +220,8 @@ impl WorkQueue {
         ctx: &mut ShardContext,
         key: ConsumerKey,
     ) {
-        let deferred = self.moves.remove_consumer(key);
+        let mut deferred = self.moves.remove_consumer(key);
+        deferred.extend(self.steps.remove_consumer(key));
         if !log.may_append() || self.consumers.check_link_may_settle(log, key).is_err() {
             return;
         }
