@@ -24,6 +24,7 @@ cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --seed "$seed" -
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --deletions --seed "$seed" --seconds "$minutes"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --freshness --seed "$seed" --seconds "$minutes"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --topics --seed "$seed" --seconds "$minutes"
+cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --pipelines --seed "$seed" --seconds "$minutes"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --minority --seed "$seed" --seconds "$minutes"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --outages --seed "$seed" --seconds $((minutes * 2))
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --sites --seed "$seed" --seconds $((minutes * 2))

@@ -86,6 +86,9 @@ impl World {
     }
 
     fn check_fact(&mut self, node: usize, fact: Fact) {
+        if let Some(facts) = &mut self.stage_facts {
+            return facts.push(fact);
+        }
         let Some(incarnation) = self.nodes[node].incarnation else { return };
         self.checker.schedules.set_time(self.schedule.now_us());
         self.checker.clocks.set_time(self.schedule.now_us());

@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    fn pause(&mut self, node: usize) {
+    pub(crate) fn pause(&mut self, node: usize) {
         let it = &self.nodes[node];
         if it.process.is_none() || it.paused {
             return;
@@ -155,7 +155,7 @@ impl World {
         self.schedule.after(delay, SimEvent::Reconnect { node });
     }
 
-    fn cut_or_freeze(&mut self, node: usize) {
+    pub(crate) fn cut_or_freeze(&mut self, node: usize) {
         let now = self.schedule.now_us();
         let Some(peer) = self.another(node) else { return };
         let until = now + self.random.between(10_000, 2_500_000);
@@ -463,7 +463,7 @@ impl World {
         }
     }
 
-    fn hand_over(&mut self, node: usize) {
+    pub(crate) fn hand_over(&mut self, node: usize) {
         if self.nodes[node].process.is_none() {
             return;
         }

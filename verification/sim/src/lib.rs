@@ -40,6 +40,7 @@ pub mod nodes;
 mod operator;
 pub mod outage;
 mod partition;
+pub mod pipeline;
 pub mod ports;
 pub mod process;
 pub mod random;

@@ -50,6 +50,8 @@ pub struct Workload {
     /// The queue's length limits, at which it drops its oldest messages.
     pub max_length: Option<u64>,
     pub max_bytes: Option<u64>,
+    /// It refuses publishes at those limits instead.
+    pub rejects_publishes: bool,
     /// The queue is a stream. Its retention is `max_bytes`, `max_age_ms` or both.
     pub is_stream: bool,
     pub has_follower_reads: bool,

@@ -17,6 +17,7 @@ use crate::forgetful_disk::Forgetful;
 use crate::mode::Mode;
 use crate::network::Connection;
 use crate::nodes::{Node, member_of};
+use crate::ports::Fact;
 use crate::random::Random;
 use crate::reader::Reader;
 use crate::recovery_rule::RecoveryRule;
@@ -106,6 +107,8 @@ pub struct World {
     /// The trace, if one is recorded.
     pub(crate) trace: Option<Vec<Line>>,
     pub happened: u64,
+    /// Set if the cluster is a stage of a [`crate::pipeline`], whose own checker gets the facts.
+    pub(crate) stage_facts: Option<Vec<Fact>>,
 }
 
 impl World {
@@ -170,6 +173,7 @@ impl World {
             slow_syncs_percent: 2,
             trace: keep_trace.then(Vec::new),
             happened: 0,
+            stage_facts: None,
         };
         for (broker, node) in (1..).map(BrokerId).zip(&world.nodes) {
             world.checker.schedules.set_drift(broker, node.clock_ppm);

@@ -62,6 +62,9 @@ struct Arguments {
     /// Simulate a topic log instead: MQTT sessions on brokers that lag, crash and reload.
     #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover", "deletions"])]
     topics: bool,
+    /// Simulate a pipeline of three stages instead, whose workers and brokers are killed.
+    #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover", "deletions", "topics", "freshness", "minority"])]
+    pipelines: bool,
     /// Give one broker a lasting fault instead, and require progress while it lasts.
     #[arg(long, conflicts_with_all = ["mode", "tell", "cover", "deletions", "topics"])]
     minority: bool,
@@ -237,6 +240,10 @@ fn main() -> ExitCode {
         run_topics(arguments.seeds(first));
         return ExitCode::SUCCESS;
     }
+    if arguments.pipelines {
+        run_pipelines(arguments.seeds(first));
+        return ExitCode::SUCCESS;
+    }
     if arguments.minority {
         return run_minority_faults(&arguments, first);
     }
@@ -317,6 +324,17 @@ fn run_topics(seeds: impl Iterator<Item = u64>) {
         histories += 1;
     }
     println!("{histories} histories, {deliveries} deliveries: every guarantee held");
+}
+
+/// Runs pipeline histories. Panics at the first that violates the guarantee.
+fn run_pipelines(seeds: impl Iterator<Item = u64>) {
+    let (mut histories, mut results) = (0_u64, 0);
+    for seed in seeds {
+        let _again = ReplayCommand(format!("sim-soak --pipelines --seed {seed} --histories 1"));
+        results += bellwether_sim::pipeline::run_and_check(seed).results;
+        histories += 1;
+    }
+    println!("{histories} histories, {results} results stored once: every guarantee held");
 }
 
 /// Runs freshness histories. Panics at the first that violates the guarantee.

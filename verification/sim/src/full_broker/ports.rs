@@ -13,6 +13,9 @@ use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, QueueId, Stor
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_shard::cluster_time::Timeline;
 use bellwether_shard::shard::browse::{BrowseReply, BrowseResult};
+use bellwether_shard::shard::dead_letter_port::{
+    DeadLetterPort, DeadLetterRoute, DeadMessages, SourceQueue, TransferRequest,
+};
 use bellwether_shard::shard::ports::{
     ClockAndIds, FetchGuard, NeededFrom, PeerSender, RelayPort, SendOutcome,
 };
@@ -97,6 +100,8 @@ pub(super) struct Inner {
     pub held_back: Vec<u64>,
     /// The brokers that a new leader has asked for their consumers.
     pub awaited: Vec<(BrokerIncarnation, Epoch)>,
+    /// The submitted transfers, which a pipeline forwards.
+    pub transfers: Vec<TransferRequest>,
 }
 
 impl Requests {
@@ -189,6 +194,28 @@ impl RelayPort for SimRelays {
         epoch: Epoch,
     ) {
         self.0.lock().awaited.push((broker, epoch));
+    }
+}
+
+/// Sends the messages of steps to their logged targets. No history has dead letters.
+pub(super) struct SimTransfers(pub Arc<Requests>);
+
+impl DeadLetterPort for SimTransfers {
+    fn routing_version(&self) -> u64 {
+        0
+    }
+
+    fn routes(&self, _: &SourceQueue, dead: &DeadMessages) -> Vec<(u32, DeadLetterRoute)> {
+        let targets = dead.step.as_ref().map(|address| address.targets.clone());
+        vec![(
+            dead.messages.count(),
+            targets.map_or(DeadLetterRoute::Unroutable, DeadLetterRoute::To),
+        )]
+    }
+
+    fn submit(&self, request: TransferRequest) -> bool {
+        self.0.lock().transfers.push(request);
+        true
     }
 }
 

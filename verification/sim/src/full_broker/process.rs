@@ -12,7 +12,7 @@ use bellwether_coordinator::records::{
     BrokerRecord, FEATURE_LEVEL, QueueBehavior, QueueDefinition, QueueState, UnknownFields,
 };
 use bellwether_journal::{DiskLevel, ReadError, SteppedJournal};
-use bellwether_protocol::client::{DeadLetters, Lifetime, QueueClass, QueueLimits};
+use bellwether_protocol::client::{DeadLetters, Lifetime, Overflow, QueueClass, QueueLimits};
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, Epoch, Member, QueueId, StoreId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_queue as queue;
@@ -20,6 +20,7 @@ use bellwether_queue::Queue;
 use bellwether_replication as replication;
 use bellwether_replication::{CasOutcome, Replica, Timing};
 use bellwether_shard::cluster_time::{ClusterTime, Timeline};
+use bellwether_shard::shard::dead_letter_port::TransferRequest;
 use bellwether_shard::shard::input::{
     ForceLeaderRequest, Leases, LiveBrokers, PeerEvent, QueueUpdate, ShardInput,
 };
@@ -34,7 +35,7 @@ use super::clients::{Consumer, Origin};
 use super::facts::{DiskMonitor, Reported};
 use super::journal::Store;
 use super::links::Link;
-use super::ports::{Requests, SimBackgroundIo, SimClockAndIds, SimPeers, SimRelays};
+use super::ports::{Requests, SimBackgroundIo, SimClockAndIds, SimPeers, SimRelays, SimTransfers};
 use super::snapshot_arrival::Arrivals;
 use super::snapshots::OutgoingSnapshot;
 use crate::client_protocol::ClientId;
@@ -122,7 +123,7 @@ impl FullBroker {
             links: None,
             sessions: None,
             peers: Arc::new(SimPeers(Arc::clone(&asked))),
-            dead_letters: Arc::new(bellwether_shard::shard::dead_letter_port::NullDeadLetterPort),
+            dead_letters: Arc::new(SimTransfers(Arc::clone(&asked))),
             relays: Arc::new(SimRelays(Arc::clone(&asked))),
             leases: leases.clone(),
             metrics,
@@ -251,6 +252,16 @@ impl FullBroker {
 
     pub(crate) fn installs(&self) -> bool {
         self.shard.installs(self.queue)
+    }
+
+    /// Puts an input into the mailbox, for the next turn.
+    pub(crate) fn post(&mut self, input: ShardInput) {
+        self.mailbox.push_back(input);
+    }
+
+    /// Takes the transfers that the shard has submitted.
+    pub(crate) fn take_transfers(&self) -> Vec<TransferRequest> {
+        std::mem::take(&mut self.asked.lock().transfers)
     }
 
     /// Handles one input.
@@ -509,7 +520,10 @@ fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
     // Queues with three or more replicas use retry delays.
     let retries = (state.replicas.len() > 2).then_some(DELAYS);
     let Workload { max_length, max_bytes, max_age_ms, .. } = *workload;
-    let limits = QueueLimits { retries, max_length, max_bytes, ..QueueLimits::default() };
+    let mut limits = QueueLimits { retries, max_length, max_bytes, ..QueueLimits::default() };
+    if workload.rejects_publishes {
+        limits.overflow = Overflow::RejectPublish;
+    }
     QueueDefinition {
         queue: workload.queue(),
         virtual_host: VirtualHost::default(),

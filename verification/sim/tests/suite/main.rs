@@ -6,5 +6,6 @@ mod freshness;
 mod full_broker;
 mod histories;
 mod outages;
+mod pipelines;
 mod topics;
 mod wall_clocks;
