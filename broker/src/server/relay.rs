@@ -49,8 +49,14 @@ impl Dialer {
         let (weak, tracker, stop) = (Arc::downgrade(&service), tracker.clone(), stop.clone());
         let accept: Accept = Arc::new(move |stream, deliveries| {
             if let Some(service) = weak.upgrade() {
+                // An HTTP caller's session blocks its thread while a login service checks it.
+                let may_block = service.login.has_login_service();
                 let serving = native::serve_relay(stream, deliveries, service, stop.clone());
-                tracker.spawn(InlineTask::new(serving).temp_step(5)); // TEMP
+                if may_block {
+                    tracker.spawn(serving);
+                } else {
+                    tracker.spawn(InlineTask::new(serving).temp_step(5)); // TEMP
+                }
             }
         });
         self.accept.get_or_init(|| Arc::clone(&accept));
