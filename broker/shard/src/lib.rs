@@ -10,6 +10,5 @@ pub mod retry_floors;
 pub mod routing_gate;
 pub mod shard;
 pub mod telemetry;
-pub mod temp_steps; // TEMP
 #[cfg(any(test, feature = "test-support"))]
 pub mod test_support;

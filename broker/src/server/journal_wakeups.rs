@@ -41,8 +41,6 @@ impl JournalWakeups {
 
     /// A worker's count is odd while it is parked.
     fn is_runtime_idle(&self) -> bool {
-        #[rustfmt::skip] // TEMP
-        let false = bellwether_shard::temp_steps::is_off(6) else { return false }; // TEMP
         let is_parked = |worker| self.runtime.worker_park_unpark_count(worker) % 2 == 1;
         (0..self.runtime.num_workers()).all(is_parked)
     }

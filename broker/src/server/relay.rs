@@ -55,7 +55,7 @@ impl Dialer {
                 if may_block {
                     tracker.spawn(serving);
                 } else {
-                    tracker.spawn(InlineTask::new(serving).temp_step(5)); // TEMP
+                    tracker.spawn(InlineTask::new(serving));
                 }
             }
         });

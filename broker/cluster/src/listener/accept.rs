@@ -99,7 +99,7 @@ impl Acceptor {
     /// Runs an admitted connection in a task of its own.
     pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) {
         if self.is_inline {
-            self.connections.spawn(InlineTask::new(connection).temp_step(5)); // TEMP
+            self.connections.spawn(InlineTask::new(connection));
         } else {
             self.connections.spawn(connection);
         }

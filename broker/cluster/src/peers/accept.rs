@@ -61,7 +61,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: TcpListener) {
                 serve(&shared_by, me, framed, theirs).await;
             }
         };
-        shared.tracker.spawn(InlineTask::new(connection).temp_step(4)); // TEMP
+        shared.tracker.spawn(InlineTask::new(connection));
     }
 }
 

@@ -81,8 +81,6 @@ impl Dispatcher {
 
     /// Sends the leading inputs for which nothing has to be awaited.
     fn send_without_waiting(&self, inputs: &mut Inputs) {
-        #[rustfmt::skip] // TEMP
-        let false = bellwether_shard::temp_steps::is_off(3) else { return }; // TEMP
         let is_behind_others = self.unsent.load(Ordering::Acquire) > 0;
         let waits_for_journal =
             self.connection.side == Side::Dialed && self.shared.has_journal_backlog();

@@ -274,7 +274,7 @@ impl Peers {
             let sender = targets.entry(broker).or_insert_with(|| {
                 let (sender, receiver) = watch::channel(None);
                 let dialing = dial::keep_dialing(self.shared.clone(), broker, receiver);
-                self.shared.tracker.spawn(InlineTask::new(dialing).temp_step(4)); // TEMP
+                self.shared.tracker.spawn(InlineTask::new(dialing));
                 sender
             });
             set_target(sender, Some(target));

@@ -184,7 +184,7 @@ impl Publisher {
             let running = async move {
                 closed.run_until_cancelled_owned(running).await;
             };
-            tokio::spawn(InlineTask::new(running).temp_step(5)); // TEMP
+            tokio::spawn(InlineTask::new(running));
             publisher
         };
         Arc::clone(service.publishers.lock().entry(host.clone()).or_insert_with(start))

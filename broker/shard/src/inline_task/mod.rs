@@ -64,7 +64,6 @@ struct Task {
     /// Never locked during a poll.
     stage: Mutex<Stage>,
     owner: Mutex<Waker>,
-    temp_off: std::sync::atomic::AtomicBool, // TEMP
 }
 
 enum Stage {
@@ -90,12 +89,8 @@ impl InlineTask {
             poll_time: PollTime::default(),
             stage: Mutex::new(Stage::Waiting(Box::pin(future))),
             owner: Mutex::new(Waker::noop().clone()),
-            temp_off: false.into(), // TEMP
         }))
     }
-
-    #[rustfmt::skip] // TEMP
-    pub fn temp_step(self, step: u8) -> InlineTask { self.0.temp_off.store(crate::temp_steps::is_off(step), Relaxed); self } // TEMP
 }
 
 impl Future for InlineTask {
@@ -206,8 +201,6 @@ impl PollTime {
 
 impl Task {
     fn is_light(&self) -> bool {
-        #[rustfmt::skip] // TEMP
-        let false = self.temp_off.load(Relaxed) else { return false }; // TEMP
         self.poll_time.is_short()
     }
 

@@ -65,7 +65,7 @@ impl RelayConnections {
         open.insert(key.clone(), Arc::clone(&connection));
         drop(open);
         let running = Arc::clone(self).run(key, Arc::clone(&connection));
-        tokio::spawn(InlineTask::new(running).temp_step(5)); // TEMP
+        tokio::spawn(InlineTask::new(running));
         connection
     }
 

@@ -47,8 +47,6 @@ impl Subscription {
             let mut reported = None;
             if !shared.read(SubscriptionState::has_messages) {
                 let pull = self.pull(&route);
-                #[rustfmt::skip] // TEMP
-                let pull = async { if bellwether_shard::temp_steps::is_off(3) { tokio::join!(biased; pull, Box::pin(counts())).0 } else { pull.await } }; // TEMP
                 match pull.await {
                     Pulled::Message { ready } => reported = ready,
                     Pulled::Empty => return Ok(None),

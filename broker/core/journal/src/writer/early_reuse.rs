@@ -16,9 +16,6 @@ use crate::DiskLevel;
 use crate::format::SegmentSeq;
 use crate::shared::CompactionCause;
 
-#[rustfmt::skip] // TEMP
-pub static IS_OFF: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| std::env::var_os("BW_NO_EARLY_REUSE").is_some()); // TEMP
-
 /// Measures how fast the first half of each active segment is written.
 pub struct FillRate {
     /// 0 disables early reuse.
@@ -65,7 +62,6 @@ impl Writer {
         // A salvage may need the dead data of a corrupt log.
         let is_healthy =
             self.shared.level() == DiskLevel::Ok && self.shared.corrupt_logs.load(Relaxed) == 0;
-        let is_healthy = is_healthy && !*IS_OFF; // TEMP
         if is_healthy
             && !segments.has_written_spare()
             && let Some(segment) = self.compactor.choose_dead(segments)

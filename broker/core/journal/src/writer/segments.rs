@@ -466,8 +466,6 @@ impl Segments {
     /// when the file is needed.
     fn reuse(&mut self, segment: &Segment, name: String, written: u64) -> io::Result<()> {
         match segment.file.allocate(self.segment_bytes) {
-            #[rustfmt::skip] // TEMP
-            Ok(()) if *super::early_reuse::IS_OFF => self.spares.push_back(Spare { name, length: self.segment_bytes, written }), // TEMP
             // The file that was freed last is used first: it is the most likely to be cached.
             Ok(()) => self.spares.push_front(Spare { name, length: self.segment_bytes, written }),
             Err(error)

@@ -181,7 +181,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Arc::clone(&inbox),
             greeted.heartbeat(),
         );
-        let writer = tokio::spawn(InlineTask::new(writer.run()).temp_step(5)); // TEMP
+        let writer = tokio::spawn(InlineTask::new(writer.run()));
         let session = Session::new(read, greeted, service, Arc::clone(&outbox), inbox);
         session.run(shutdown).await;
         // Give the writer a bounded time to flush what is queued.

@@ -182,7 +182,6 @@ impl Settles {
         let polling_goes_on = !self.batch.may_be_awaited
             && log.machine().ready() > 0
             && !has_length_limit(log.definition());
-        let polling_goes_on = polling_goes_on && !crate::temp_steps::is_off(2); // TEMP
         self.delay.try_delay(log.machine().retained())
             || polling_goes_on && self.delay.try_delay_polled(now, self.batch.to_confirm.len())
     }

@@ -175,7 +175,6 @@ impl Service for WorkQueue {
 
     fn append_pending(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         let is_awaited = self.barriers.awaits_settles(log);
-        let is_awaited = is_awaited || crate::temp_steps::is_off(2) && !self.barriers.is_empty(); // TEMP
         self.settles.append_or_hold(log, ctx, is_awaited);
         self.consumers.requeue_overdue(log, ctx);
     }
