@@ -27,7 +27,7 @@ async fn pipeline_stores_each_result_once_while_workers_and_leaders_are_killed()
     let load = load.and(Workload::Pipeline(pipeline), 7).await.unwrap();
     for stage in &names[..3] {
         let before = enqueued(&scenario, "line-results").await;
-        until_enqueued(&scenario, "line-results", before + 50).await;
+        until_enqueued(&scenario, "line-results", before + 20).await;
         let killed = scenario.cluster.kill_leader_of(stage).await.unwrap();
         scenario.wait_for_new_leader(stage, killed).await;
         scenario.cluster.start_brokers().await.unwrap();

@@ -29,7 +29,6 @@ use crate::stamp;
 pub const GROUP_HEADER: &str = "group";
 
 const PER_SECOND: u32 = 50;
-const WINDOW: usize = 500;
 /// The producer pauses at this backlog. A group passes one message per commit, so slow commits
 /// would otherwise let the backlog, and the time to drain it, grow with the length of the run.
 const BACKLOG_MAX: usize = 500;
@@ -111,7 +110,7 @@ impl Runner {
                 consumers.spawn(drained.clone().run_until_cancelled_owned(consume));
             }
         }
-        self.publish_held(held, &histories).await?;
+        self.publish_held(held, &histories, BACKLOG_MAX).await?;
         let is_drained = self.wait_until_empty(&held.queues()).await;
         drained.cancel();
         consumers.join_all().await;
@@ -119,20 +118,26 @@ impl Runner {
         Ok(())
     }
 
-    /// Publishes until the workload is stopped, and waits for every outcome.
-    async fn publish_held(&mut self, held: &HeldBy, histories: &[Arc<History>]) -> Result<()> {
+    /// Publishes until the workload is stopped, and waits for every outcome. `backlog_max` limits
+    /// the confirmed backlog, and also the unconfirmed messages.
+    async fn publish_held(
+        &mut self,
+        held: &HeldBy,
+        histories: &[Arc<History>],
+        backlog_max: usize,
+    ) -> Result<()> {
         let (exchange, key) = held.address();
         let producer = self.other.client().producer().exchange(exchange).routing_key(key);
-        let producer = producer.window(WINDOW).start().await?;
+        let producer = producer.window(backlog_max).start().await?;
         let index = self.recorder.transient_producer(&[]);
-        let (pending, mut receipts) = mpsc::channel::<(MessageId, Receipt)>(WINDOW);
+        let (pending, mut receipts) = mpsc::channel::<(MessageId, Receipt)>(backlog_max);
         let recorder = Arc::clone(&self.recorder);
         let send = async move {
             let (mut pace, mut id) =
                 (Pace::new(PER_SECOND), MessageId { producer: index.0, number: 0 });
             while !self.stop.is_cancelled() {
                 pace.next().await;
-                if histories.iter().any(|history| history.backlog() >= BACKLOG_MAX) {
+                if histories.iter().any(|history| history.backlog() >= backlog_max) {
                     continue;
                 }
                 id.number += 1;

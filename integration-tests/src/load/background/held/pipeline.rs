@@ -30,6 +30,9 @@ const STAGES: usize = 3;
 const SHORT_STAGE: usize = 1;
 const AUDIT: usize = 4;
 
+/// A starved machine passes about 15 messages a second through the grouped stages, and must drain
+/// them within a minute.
+const BACKLOG_MAX: usize = 100;
 const SHORT_LENGTH: u64 = 10;
 const WORKERS_PER_STAGE: usize = 2;
 const HANDLERS: u32 = 4;
@@ -109,7 +112,8 @@ impl Runner {
                 });
             }
         }
-        self.publish_held(&HeldBy::Group { queue: queues[0].clone() }, &histories).await?;
+        let first = HeldBy::Group { queue: queues[0].clone() };
+        self.publish_held(&first, &histories, BACKLOG_MAX).await?;
         let is_drained = self.wait_until_empty(&queues).await;
         drop(stop_workers);
         tasks.join_all().await.into_iter().collect::<Result<()>>()?;
