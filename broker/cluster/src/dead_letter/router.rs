@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::Message;
+use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use bellwether_shard::shard::dead_letter_port::{
     DeadLetterPort, DeadLetterRoute, DeadMessages, MessageSize, SourceQueue, SourceStatus,
@@ -82,6 +83,10 @@ impl DeadLetterPort for DeadLetterRouter {
 
     fn take_room(&self, targets: &[QueueId], messages: &[Message], now_ms: u64) -> usize {
         self.rooms.take(targets, messages, now_ms)
+    }
+
+    fn is_deleting_host(&self, host: &VirtualHost) -> bool {
+        self.catalog.is_deleting_virtual_host(host)
     }
 
     fn source_status(&self, source: QueueId) -> SourceStatus {

@@ -38,6 +38,12 @@ impl Catalog {
             || tree.users.with_permissions(host).next().is_some()
     }
 
+    /// Whether the deletion of the virtual host has begun.
+    #[must_use]
+    pub fn is_deleting_virtual_host(&self, host: &VirtualHost) -> bool {
+        self.shared.tree().users.deletions.is_running(host)
+    }
+
     /// The named queue's definition as declared. Omits an ephemeral queue that this broker is
     /// deleting, because its name is about to be free.
     #[must_use]

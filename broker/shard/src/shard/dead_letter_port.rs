@@ -267,6 +267,11 @@ pub trait DeadLetterPort: Send + Sync {
         0
     }
 
+    /// Whether the virtual host is being deleted, and with it every target of its transfers.
+    fn is_deleting_host(&self, _host: &VirtualHost) -> bool {
+        false
+    }
+
     /// What this broker's catalog knows of a queue that has sent transfers.
     fn source_status(&self, _source: QueueId) -> SourceStatus {
         SourceStatus::Exists

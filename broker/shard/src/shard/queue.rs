@@ -240,7 +240,7 @@ impl LocalQueue {
             if let Some(end) = log.advance_takeover(ctx) {
                 service.on_takeover_ended(log, ctx, end);
             }
-            if let Some(request) = log.take_unblocked_delete(ctx.now) {
+            if let Some(request) = log.take_unblocked_delete(ctx) {
                 service.prepare_delete(log, ctx, request);
             }
             service.maintain(log, ctx)?;

@@ -2,7 +2,7 @@
 //! and failovers of the source.
 
 use anyhow::Result;
-use bellwether_client::{Overflow, QueueLimits, QueueOptions, Step};
+use bellwether_client::{Client, Overflow, QueueLimits, QueueOptions, Step};
 use bellwether_integration_tests::eventually::eventually;
 
 use super::scenario::{Scenario, TIMEOUT, body};
@@ -80,4 +80,31 @@ async fn backup_has_the_pending_messages_and_a_restore_sends_them_on() -> Result
     scenario.expect_numbers("invoices", 0..RESULTS).await?;
     until_waiting(&scenario, 0, 0).await?;
     scenario.wait_for_enqueued("invoices", 2 * RESULTS).await
+}
+
+/// Nobody can consume from a closed virtual host, so neither queue would ever get room.
+#[tokio::test(flavor = "multi_thread")]
+async fn virtual_host_is_deleted_although_its_queues_wait_for_each_other() -> Result<()> {
+    let scenario = Scenario::start().await;
+    scenario.run_cli(&["vhost", "add", "shop"]).await.expect_success();
+    let builder = Client::builder().virtual_host("shop");
+    let client = builder.connect(scenario.cluster.addresses()).await?;
+    let overflow = Overflow::RejectPublish;
+    let limits = QueueLimits { max_length: Some(1), overflow, ..QueueLimits::default() };
+    let mut held = Vec::new();
+    for (queue, other) in [("ping", "pong"), ("pong", "ping")] {
+        client.declare_with(queue, QueueOptions { limits, ..QueueOptions::default() }).await?;
+        let producer = client.producer().to_queue(queue).start().await?;
+        producer.send(body(0)).await?.await?;
+        let mut puller = client.consumer(queue).puller().await?;
+        let job = puller.get(1, TIMEOUT).await?.remove(0);
+        held.push((puller, job, other));
+    }
+    for (puller, job, other) in held {
+        job.finish((0..RESULTS).fold(Step::ack(), |it, n| it.publish_to_queue(other, body(n))))
+            .await?;
+        puller.close().await;
+    }
+    scenario.run_cli(&["vhost", "delete", "shop", "--yes"]).await.expect_success();
+    Ok(())
 }

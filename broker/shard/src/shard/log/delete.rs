@@ -74,7 +74,7 @@ impl ReplicatedLog {
             let text = format!("queue {} is already being deleted", self.definition.name);
             return send_reply(request.reply, Err(ErrorBody::not_done(ErrorCode::InUse, text)));
         }
-        if let Some(blocker) = self.delete_blocker()
+        if let Some(blocker) = self.delete_blocker(ctx)
             && let Some(term) = &mut self.term
         {
             if let DeleteBlocker::PendingMoves | DeleteBlocker::StepMessages = blocker {
@@ -95,14 +95,15 @@ impl ReplicatedLog {
         send_reply(request.reply, checked);
     }
 
-    fn delete_blocker(&self) -> Option<DeleteBlocker> {
+    fn delete_blocker(&self, ctx: &ShardContext) -> Option<DeleteBlocker> {
         self.replica.leader_epoch()?;
+        // Full queues of a closed virtual host could otherwise wait for each other for ever.
+        let awaits_steps = self.machine.has_step_messages()
+            && !ctx.environment.dead_letters.is_deleting_host(&self.definition.virtual_host);
         match (self.replica.has_pending_cas(), self.machine.is_moving()) {
             (true, _) => Some(DeleteBlocker::PendingStateChange),
             (false, true) => Some(DeleteBlocker::PendingMoves),
-            (false, false) => {
-                self.machine.has_step_messages().then_some(DeleteBlocker::StepMessages)
-            }
+            (false, false) => awaits_steps.then_some(DeleteBlocker::StepMessages),
         }
     }
 
@@ -138,13 +139,13 @@ impl ReplicatedLog {
     }
 
     /// Returns a held delete once it is unblocked, or fails it at its deadline.
-    pub fn take_unblocked_delete(&mut self, now: Instant) -> Option<DeleteRequest> {
+    pub fn take_unblocked_delete(&mut self, ctx: &ShardContext) -> Option<DeleteRequest> {
         if !self.has_held_delete() {
             return None;
         }
-        let blocker = self.delete_blocker();
+        let blocker = self.delete_blocker(ctx);
         let held = &mut self.term.as_mut()?.deletion.held;
-        let (request, _) = held.take_if(|(_, until)| blocker.is_none() || now >= *until)?;
+        let (request, _) = held.take_if(|(_, until)| blocker.is_none() || ctx.now >= *until)?;
         let Some(blocker) = blocker else { return Some(request) };
         send_reply(request.reply, Err(blocker.to_error(&self.definition.name)));
         None
