@@ -50,8 +50,9 @@ pub struct Workload {
     /// The queue's length limits, at which it drops its oldest messages.
     pub max_length: Option<u64>,
     pub max_bytes: Option<u64>,
-    /// It refuses publishes at those limits instead.
-    pub rejects_publishes: bool,
+    /// The queue is a stage of a [`crate::pipeline`], and must lose no message. It refuses publishes
+    /// at its limits instead, and gets no probes, which may purge it.
+    pub is_stage: bool,
     /// The queue is a stream. Its retention is `max_bytes`, `max_age_ms` or both.
     pub is_stream: bool,
     pub has_follower_reads: bool,

@@ -102,7 +102,7 @@ impl FullBroker {
             facts.push(Fact::Stopped { why: why.to_owned() });
         }
         self.reported.stopped = stopped.is_some();
-        if let Some(epoch) = began.filter(|_| !self.workload.is_stream) {
+        if let Some(epoch) = began.filter(|_| !self.workload.is_stream && !self.workload.is_stage) {
             self.probe(epoch);
         }
         facts.into_iter().map(Output::Fact).collect()

@@ -521,7 +521,7 @@ fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
     let retries = (state.replicas.len() > 2).then_some(DELAYS);
     let Workload { max_length, max_bytes, max_age_ms, .. } = *workload;
     let mut limits = QueueLimits { retries, max_length, max_bytes, ..QueueLimits::default() };
-    if workload.rejects_publishes {
+    if workload.is_stage {
         limits.overflow = Overflow::RejectPublish;
     }
     QueueDefinition {

@@ -38,7 +38,7 @@ impl Stage {
         world.full_broker = true;
         world.stage_facts = Some(Vec::new());
         world.numbers.workload.max_length = max_length;
-        world.numbers.workload.rejects_publishes = max_length.is_some();
+        world.numbers.workload.is_stage = true;
         Stage { world, committed: BTreeMap::new() }
     }
 
