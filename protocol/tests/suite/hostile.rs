@@ -218,6 +218,7 @@ fn fields_of_a_later_version_are_skipped() {
                 | "Welcome"
                 | "WelcomeWithProof"
                 | "WelcomeKeyed"
+                | "WelcomeWithSchedules"
                 | "PublishCredit"
                 | "Publish"
                 | "PublishKeyed"
