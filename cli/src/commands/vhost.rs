@@ -126,16 +126,20 @@ async fn delete(client: &Client, name: &VirtualHost, yes: bool, json: bool) -> R
     if *name == VirtualHost::default() {
         return Err(Failure::usage("the default virtual host / cannot be deleted"));
     }
-    let host = existing(client, name).await?;
+    let found = client.find_virtual_host(name).await.map_err(Failure::not_done)?;
     if !yes {
+        let host = found.as_ref().ok_or_else(|| missing(name))?;
         let terminal = std::io::stdin();
-        confirm(&host, terminal.is_terminal().then(|| terminal.lock()), &mut std::io::stderr())?;
+        confirm(host, terminal.is_terminal().then(|| terminal.lock()), &mut std::io::stderr())?;
     }
-    client.delete_virtual_host(name).await?;
+    // Even if it was not found, because the broker then removes the directories that it has left.
+    let existed = client.delete_virtual_host(name).await?;
+    if !existed && found.is_none() {
+        return Err(missing(name));
+    }
+    let queues = found.map_or(0, |host| host.queues);
     match json {
-        true => {
-            print_json(&json!({ "vhost": name.as_str(), "deleted": true, "queues": host.queues }))
-        }
+        true => print_json(&json!({ "vhost": name.as_str(), "deleted": true, "queues": queues })),
         false => print_line(&format!("virtual host {name} is deleted")),
     }
 }
@@ -146,9 +150,11 @@ pub(super) async fn existing(
     name: &VirtualHost,
 ) -> Result<VirtualHostSummary, Failure> {
     let host = client.find_virtual_host(name).await.map_err(Failure::not_done)?;
-    host.ok_or_else(|| {
-        Failure::NotDone(format!("there is no virtual host {name}; see `bellwether vhost list`"))
-    })
+    host.ok_or_else(|| missing(name))
+}
+
+fn missing(name: &VirtualHost) -> Failure {
+    Failure::NotDone(format!("there is no virtual host {name}; see `bellwether vhost list`"))
 }
 
 /// Refuses a misspelled --vhost, which would otherwise look like an empty virtual host.
