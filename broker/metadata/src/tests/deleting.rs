@@ -65,6 +65,8 @@ async fn declare_with_a_lost_reply_does_not_recreate_a_deleted_queue() {
     world
         .incarnations
         .send_modify(|incarnation| incarnation.as_mut().unwrap().coordinator = Arc::new(late));
+    // The broker must know that the buckets exist, so that its first write is applied.
+    world.catalog.try_catch_up(TEST_TIMEOUT).await;
     world.faults().lose_replies(1);
     let mut declaring = std::pin::pin!(world.declare("orders"));
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut declaring).await.is_err());
@@ -107,6 +109,8 @@ async fn undecided_delete_is_not_treated_as_refused_during_a_coordinator_outage(
     world
         .incarnations
         .send_modify(|incarnation| incarnation.as_mut().unwrap().coordinator = Arc::new(late));
+    // The broker must know that the buckets exist, so that its first write is applied.
+    world.catalog.try_catch_up(TEST_TIMEOUT).await;
     let delete = world.declarations.delete_queue(&host, &name, false, false);
     let mut deleting = std::pin::pin!(futures::future::join(delete, allow_delete(&world, id)));
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut deleting).await.is_err());
