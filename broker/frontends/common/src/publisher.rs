@@ -227,14 +227,20 @@ impl Publisher {
         }
     }
 
-    /// Counts a message as routed by `route`, although no queue needs it.
-    pub fn count_skipped(&self, route: &Route, message: &Message<'_>) {
+    /// Counts a message as routed by `route`, although no queue needs it. Waking the publisher's task
+    /// for that would cost more than the message has so far.
+    pub fn count_skipped(
+        &self,
+        service: &Service,
+        host: &VirtualHost,
+        route: &Route,
+        message: &Message<'_>,
+    ) {
         let state = &mut *self.state.lock();
-        if !std::mem::replace(&mut state.has_new, true) {
-            self.outcomes.arrived.notify_one();
-        }
         state.published.count(message.body);
         state.exchange_counts.add(&route.exchange, 1, route.queues.len(), false);
+        state.published.flush(&service.metrics);
+        service.registry.exchanges.add(host, &mut state.exchange_counts);
     }
 
     async fn run(self: Arc<Self>, service: Arc<Service>, host: VirtualHost) {

@@ -228,7 +228,7 @@ impl Connection {
             let Client { service, host, .. } = &self.client;
             let publisher =
                 self.publishing.publisher.get_or_insert_with(|| Publisher::of(service, host));
-            publisher.count_skipped(route, message);
+            publisher.count_skipped(service, host, route, message);
             self.count_publish(route);
         } else {
             let mut rest = Route::clone(route);
