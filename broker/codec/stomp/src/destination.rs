@@ -29,6 +29,20 @@ impl Destination {
         if text.contains(['\r', '\n']) {
             return Err(invalid("destination", text, "no line breaks"));
         }
+        Destination::split(text)
+    }
+
+    /// Like [`Destination::parse`], but the routing key may have line breaks.
+    pub fn parse_for_send(text: &str) -> Result<Destination, Exception> {
+        match Destination::split(text)? {
+            Destination::Exchange { name, key } if !name.contains(['\r', '\n']) => {
+                Ok(Destination::Exchange { name, key })
+            }
+            _ => Destination::parse(text),
+        }
+    }
+
+    fn split(text: &str) -> Result<Destination, Exception> {
         let after = |prefix: &str| text.strip_prefix(prefix).filter(|rest| !rest.is_empty());
         let plain = |part: &str| part.replace("%2F", "/");
         let bare = || after("").filter(|name| !name.starts_with('/'));

@@ -45,7 +45,7 @@ impl Publish {
 
 impl Session {
     pub async fn prepare(&mut self, frame: Frame) -> Result<Publish, Stop> {
-        let destination = Destination::parse(frame.required("destination")?)?;
+        let destination = Destination::parse_for_send(frame.required("destination")?)?;
         let mut properties = properties_of(&frame)?;
         if let Some(name) = frame.header("reply-to").filter(|to| to.starts_with(TEMP_QUEUE_PREFIX))
         {
