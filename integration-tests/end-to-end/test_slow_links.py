@@ -110,7 +110,7 @@ class SlowLinks(BrokerTest):
             amqp10,
             stomp,
             lambda: mqtt(f"mqtt://{self.slow_link('mqtt')}"),
-            lambda: mqtt(f"ws://{self.slow_link('websocket')}/mqtt"),
+            lambda: mqtt(f"ws://{self.slow_link('ws')}/mqtt"),
         ]
         with ThreadPoolExecutor(len(senders)) as threads:
             for sent in [threads.submit(sender) for sender in senders]:

@@ -19,6 +19,9 @@ use tokio::time::{Duration, Instant, sleep_until};
 /// this size cost little memory.
 pub(super) const UNRESERVED_FRAME_BYTES: usize = 8 * 1024;
 
+/// A reservation covers what has arrived, and as much again for the next read, up to this size.
+const RESERVED_AHEAD_BYTES_MAX: usize = 256 * 1024;
+
 /// Approximate memory of an unanswered request, including its payload and its task.
 const REQUEST_BYTES: u64 = 4 * 1024;
 
@@ -32,7 +35,7 @@ pub(super) struct ReadLimiter {
     frame_bytes: usize,
     /// The reservation of a large frame, which may be waiting.
     upload: Option<Upload>,
-    /// What the reservation must cover: the buffer, which grows with what has arrived.
+    /// What the reservation must cover before more is read.
     wanted_bytes: u64,
     /// When the reservation is next retried.
     upload_check_at: Instant,
@@ -75,7 +78,8 @@ impl ReadLimiter {
                 self.frame_bytes = LENGTH_BYTES + u32::from_be_bytes(*length) as usize;
             }
             if self.frame_bytes > free.max(UNRESERVED_FRAME_BYTES) && !self.is_waiting() {
-                self.wanted_bytes = read_buffer.capacity().min(self.frame_bytes) as u64;
+                let ahead = read_buffer.len().min(RESERVED_AHEAD_BYTES_MAX);
+                self.wanted_bytes = (read_buffer.len() + ahead).min(self.frame_bytes) as u64;
                 self.reserve_buffer();
             }
         }
@@ -85,7 +89,9 @@ impl ReadLimiter {
     /// Updates the memory accounting without inspecting the buffer's contents.
     pub fn update_memory(&mut self, read_buffer: &BytesMut) {
         let reserved = self.upload.as_ref().map_or(0, Upload::bytes);
-        self.buffer_memory.set((read_buffer.capacity() as u64).saturating_sub(reserved));
+        // The spare capacity behind a large frame is new, and takes no memory until it is written.
+        let used = if reserved > 0 { read_buffer.len() } else { read_buffer.capacity() };
+        self.buffer_memory.set((used as u64).saturating_sub(reserved));
     }
 
     fn reserve_buffer(&mut self) {

@@ -294,7 +294,7 @@ async fn partial_frames_stay_within_the_frame_budget_and_time_out() {
     let own = || held(Pool::Frames) - others.bytes();
     wait_until("the frame budget is in use", || own() > 2_500_000).await;
     assert!(own() <= room);
-    // A buffer doubles once before its connection waits.
+    // One read can exceed its reservation before the connection waits.
     assert!(held(Pool::Connections) < room + 100 * 16 * 1024, "{}", held(Pool::Connections));
     for client in &mut stalled_clients {
         let error = loop {
