@@ -4,12 +4,11 @@
 //! *Invariants:*
 //! - The gate never blocks its caller, and drops no message: the caller keeps what it holds back.
 //! - While the service answers, an expired answer keeps it open for at most the service's `timeout`,
-//!   and only for a busy consumer. It opens once the service has been silent for `timeout`.
+//!   and only for a busy consumer or after an outage. Silence for `timeout` counts as an outage.
 //! - After a denial, only an `allow` opens it.
 //! - Only a second denial, `cache-ttl` after the first and with no `allow` between, ends a consumer.
 
 use std::convert::Infallible;
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -173,22 +172,23 @@ impl Shared {
     /// Opens the gate while a verdict is overdue. The rechecks take turns in the order of their
     /// arrival, so a service that answers gets to each of them.
     async fn bound_wait(&self, lane: Lane) -> Infallible {
-        let began = Instant::now();
-        if lane == Lane::Busy {
+        let mut since = Instant::now();
+        let is_holding = matches!(self.state.lock().phase, Phase::Holding);
+        if is_holding && lane == Lane::Busy {
             sleep(BUSY_WAIT_MAX).await;
-            self.open_meanwhile();
-            sleep_until(began + self.service.timeout()).await;
-            // If the service is silent, the gate opens again at once.
-            self.state.lock().phase = Phase::Holding;
+        } else if is_holding {
+            self.service.silence(since).await;
+            since = Instant::now();
         }
-        self.service.silence(began).await;
-        self.open_meanwhile();
-        pending().await
-    }
-
-    fn open_meanwhile(&self) {
-        self.state.lock().phase = Phase::Overdue;
-        (self.owner.wake)();
+        loop {
+            self.state.lock().phase = Phase::Overdue;
+            (self.owner.wake)();
+            sleep_until(since + self.service.timeout()).await;
+            // If the service is still silent, the gate opens again at once.
+            self.state.lock().phase = Phase::Holding;
+            self.service.silence(since).await;
+            since = Instant::now();
+        }
     }
 
     /// Asks with growing pauses, because a service that has lost its database denies a whole fleet.
