@@ -18,8 +18,8 @@ use crate::outcome::Failure;
 use crate::values::DurationArg;
 
 /// The pause after a failure. It doubles with each further failure in a row, up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+pub(super) const PAUSE_MIN: Duration = Duration::from_millis(100);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Failures in a row that end `consume`, unless it has `--follow`.
 const FAILURES_MAX: u32 = 5;
 /// The shell's exit codes for a command that is not executable or not found.

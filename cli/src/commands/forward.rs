@@ -1,5 +1,7 @@
 //! `consume --exec --to-queue`: publishes a command's output in the step that acks its input.
 
+use std::time::{Duration, Instant};
+
 use bellwether_client::{
     Client, Delivery, ErrorCode, ExchangeName, Message, Outcome, QueueName, RoutingKey,
     SettleError, Step,
@@ -7,8 +9,12 @@ use bellwether_client::{
 use bytes::Bytes;
 use clap::Args;
 
+use super::exec::{PAUSE_MAX, PAUSE_MIN};
 use super::publish_target::{check_exchange, check_queue};
 use crate::outcome::Failure;
+
+/// A message whose step fails again within this time has come back without a retry delay.
+const UNDELAYED_MAX: Duration = Duration::from_millis(500);
 
 /// The flags of `consume` that forward the output of `--exec`.
 #[derive(Args, Debug)]
@@ -42,6 +48,27 @@ pub(super) struct Forwarder<'a> {
     follow: bool,
     /// The first step whose outcome is unknown.
     unknown: Option<SettleError>,
+    last_failure: Option<FailedStep>,
+}
+
+/// A step that was not done, and the pause that followed it.
+#[derive(Clone, Copy)]
+struct FailedStep {
+    offset: u64,
+    at: Instant,
+    pause: Duration,
+}
+
+impl FailedStep {
+    /// Only a message that comes back at once causes a pause, as from a queue with a single active
+    /// consumer. Elsewhere the retry delay paces it, and a pause would hold up the other messages.
+    fn after(last: Option<FailedStep>, offset: u64, at: Instant) -> FailedStep {
+        let repeated =
+            last.filter(|it| it.offset == offset && at < it.at + it.pause + UNDELAYED_MAX);
+        let pause =
+            repeated.map_or(Duration::ZERO, |it| (it.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX));
+        FailedStep { offset, at, pause }
+    }
 }
 
 impl<'a> Forwarder<'a> {
@@ -57,12 +84,13 @@ impl<'a> Forwarder<'a> {
             (None, Some(exchange)) => check_exchange(client, exchange).await?,
             (None, None) => return Ok(None),
         }
-        Ok(Some(Forwarder { args, follow, unknown: None }))
+        Ok(Some(Forwarder { args, follow, unknown: None, last_failure: None }))
     }
 
     /// Acks `delivery` and publishes `output`. Returns `false` if the message will come again.
     pub async fn forward(&mut self, delivery: Delivery, output: Bytes) -> Result<bool, Failure> {
         let step = self.step(&delivery, output)?;
+        let offset = delivery.offset();
         let Err(error) = delivery.finish(step).await else { return Ok(true) };
         let ends_command = match &error {
             SettleError::Refused { code, .. } => {
@@ -79,6 +107,9 @@ impl<'a> Forwarder<'a> {
             eprintln!(
                 "warning: the output was not forwarded, and the message comes again: {error}"
             );
+            let failure = FailedStep::after(self.last_failure, offset, Instant::now());
+            self.last_failure = Some(failure);
+            tokio::time::sleep(failure.pause).await;
             return Ok(false);
         }
         eprintln!("warning: {error}");
@@ -135,6 +166,19 @@ fn bodies(output: &Bytes, is_raw: bool) -> Vec<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_message_that_fails_again_at_once_causes_a_pause() {
+        let start = Instant::now();
+        let first = FailedStep::after(None, 7, start);
+        let second = FailedStep::after(Some(first), 7, start);
+        let third = FailedStep::after(Some(second), 7, start + second.pause);
+        let pauses = [first, second, third].map(|it| it.pause);
+        assert_eq!(pauses, [Duration::ZERO, PAUSE_MIN, PAUSE_MIN * 2]);
+        let delayed = FailedStep::after(Some(first), 7, start + Duration::from_secs(1));
+        assert_eq!(delayed.pause, Duration::ZERO);
+        assert_eq!(FailedStep::after(Some(third), 8, third.at).pause, Duration::ZERO);
+    }
 
     #[test]
     fn output_is_split_into_non_empty_lines_unless_it_is_raw() {

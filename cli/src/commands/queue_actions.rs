@@ -1,13 +1,18 @@
 //! `queue delete`, `purge`, `pause` and `resume`, on one queue or on several.
 
+use std::time::Duration;
+
 use bellwether_client::{Client, QueueName};
 use clap::Args;
 use serde_json::{Value, json};
 
 use super::outage;
 use super::stream::partitioned;
-use super::table::{grouped, print_json, print_line};
+use super::table::{counted, grouped, print_json, print_line};
 use crate::outcome::Failure;
+
+/// A queue without a leader has no counts, which must not hold up its deletion.
+const COUNTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub enum Action {
@@ -75,7 +80,14 @@ async fn apply(
             partitioned::refuse(client, queue, "`bellwether stream delete` deletes all partitions")
                 .await?;
             partitioned::warn_if_partition(client, name).await?;
+            let stranded = if if_empty { 0 } else { pending_dead_letters(client, name).await };
             client.delete_with(name, if_unused, if_empty).await?;
+            if stranded > 0 {
+                eprintln!(
+                    "warning: queue {name} had not passed on {}",
+                    counted(stranded, "dead letter or step result", "dead letters or step results")
+                );
+            }
             (json!({ "queue": queue, "deleted": true }), format!("queue {name} is deleted"))
         }
         Action::Purge => {
@@ -97,4 +109,13 @@ async fn apply(
             (json!({ "queue": queue, "paused": false }), format!("queue {name} is resumed"))
         }
     })
+}
+
+/// The messages that a delete takes with it, although the queue lists them as neither ready nor
+/// unacked. It is 0 if the leader does not answer.
+async fn pending_dead_letters(client: &Client, name: &QueueName) -> u64 {
+    match tokio::time::timeout(COUNTS_TIMEOUT, client.describe(name)).await {
+        Ok(Ok(described)) => described.counts.pending_dead_letters(),
+        Ok(Err(_)) | Err(_) => 0,
+    }
 }

@@ -23,6 +23,7 @@ pub async fn add_to(explanation: &mut Explanation, client: &Client, facts: &Fact
     let (answer, ()) = tokio::join!(tokio::time::timeout(QUERY_TIMEOUT, asking), of_limits);
     let Ok(Ok(detail)) = answer else { return };
     add_missing_consumer(explanation, &detail.stats);
+    add_stranded(explanation, &detail.stats);
     long_holds::add_to(explanation, client, &detail.stats).await;
     starvation::add_to(explanation, &detail.stats);
     deduplication::add_to(explanation, &detail.stats);
@@ -47,4 +48,24 @@ fn add_missing_consumer(explanation: &mut Explanation, queue: &QueueStats) {
          browse {}` shows the messages.",
         quote_for_shell(name)
     ));
+}
+
+/// Without a dead-letter exchange, nothing else in the diagnosis accounts for the messages that
+/// count as waiting dead letters.
+fn add_stranded(explanation: &mut Explanation, queue: &QueueStats) {
+    let waiting = queue.activity.map_or(0, |activity| activity.dead_letters_waiting);
+    let is_internal = queue.summary.name.as_str().starts_with("amq.bellwether.");
+    if waiting == 0 || is_internal || queue.summary.dead_letters.exchange.is_some() {
+        return;
+    }
+    explanation.missing.push(format!(
+        "{} for another queue: results of pipeline steps whose target was deleted, moved \
+         messages, or dead letters of a former dead-letter exchange.",
+        counted(waiting, "message waits", "messages wait")
+    ));
+    explanation.advice.push(
+        "If the target of a step was deleted, declare it again, with its bindings. It then gets \
+         the waiting results. Deleting this queue would delete them."
+            .to_owned(),
+    );
 }

@@ -68,7 +68,8 @@ async fn dead_letters(client: &Client, facts: &Facts) -> Option<String> {
         format!(
             "{} to be forwarded through exchange {exchange:?}. If this persists, check that the \
              exchange exists, that a queue is bound to it with a matching key, and that this \
-             queue accepts publishes",
+             queue accepts publishes. Results of pipeline steps count here too if their target \
+             was deleted, until it is declared again",
             counted(waiting, "dead letter is waiting", "dead letters are waiting")
         )
     })

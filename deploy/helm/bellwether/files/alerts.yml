@@ -474,6 +474,15 @@ groups:
           summary: "Dead letters are piling up"
           description: "Dead-letter queue {{ $labels.queue }} in virtual host {{ $labels.virtual_host }} has grown to {{ $value }} messages in the last hour."
           runbook_url: docs/runbooks.md#bellwetherdeadletterqueuefills
+      - alert: BellwetherTransfersStuck
+        expr: 'bellwether_queue_dead_letters{job="bellwether"} > 0 unless bellwether_queue_dead_letters{job="bellwether"} < bellwether_queue_dead_letters{job="bellwether"} offset 10m'
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Messages do not reach their target queue"
+          description: "Queue {{ $labels.queue }} in virtual host {{ $labels.virtual_host }} cannot pass on {{ $value }} dead letters, moved messages or results of steps."
+          runbook_url: docs/runbooks.md#bellwethertransfersstuck
       - alert: BellwetherVersionsDiffer
         expr: 'count(count by (version) (bellwether_build_info{job="bellwether"})) > 1'
         for: 1h

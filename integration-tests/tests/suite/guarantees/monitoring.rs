@@ -412,7 +412,7 @@ fn only_a_growing_queue_of_dead_letters_fills() {
 
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 61] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 62] = [
     ("BrokerDown", &[("up", "0+0x180")]),
     ("NoBrokerScraped", &[("up", "_x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
@@ -506,6 +506,7 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 61] = [
             ("bellwether_queue_oldest_message_is_dead_letter", "1+0x180"),
         ],
     ),
+    ("TransfersStuck", &[("bellwether_queue_dead_letters", "4+0x180")]),
     ("VersionsDiffer", &[("bellwether_build_info", "1+0x180")]),
     ("QueuesNotShown", &[("bellwether_metrics_queues_left_out", "12+0x180")]),
     ("LimitNear", &[("bellwether_objects kind=\"queues\"", "95000+0x180")]),

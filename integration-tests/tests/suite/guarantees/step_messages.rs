@@ -108,3 +108,20 @@ async fn virtual_host_is_deleted_although_its_queues_wait_for_each_other() -> Re
     scenario.run_cli(&["vhost", "delete", "shop", "--yes"]).await.expect_success();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explain_and_delete_report_the_messages_for_a_deleted_target() -> Result<()> {
+    let scenario = with_full_target().await?;
+    scenario.driver.client().delete("invoices").await?;
+    until_waiting(&scenario, 0, RESULTS - 1).await?;
+    eventually("the diagnosis", TIMEOUT, async || {
+        let text = scenario.run_cli(&["queue", "explain", "orders"]).await.stdout;
+        anyhow::ensure!(text.contains("4 messages wait for another queue"), "{text}");
+        Ok(())
+    })
+    .await?;
+    let deleted = scenario.run_cli(&["queue", "delete", "orders"]).await;
+    assert!(deleted.stderr.contains("4 dead letters or step results"), "{}", deleted.stderr);
+    deleted.expect_success();
+    Ok(())
+}
