@@ -16,6 +16,7 @@ pub fn is_built_in(key: &[&str], value: &str) -> bool {
             | (["credential_validator", "validation_backend"], ACCEPT_EVERYTHING)
             | (["ssl_cert_login_from"], "distinguished_name")
             | (["ssl_options", "verify"], "verify_none")
+            | (["management", "oauth_initiated_logon_type"], "sp_initiated")
     ) || (value == "false" && is_switch(key))
 }
 

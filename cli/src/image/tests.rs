@@ -100,6 +100,7 @@ fn a_restated_default_does_not_stop_the_start() {
     for line in [
         "password_hashing_module = rabbit_password_hashing_sha256",
         "management.oauth_enabled = false",
+        "management.oauth_initiated_logon_type = sp_initiated",
         "management.disable_basic_auth = false",
         "mqtt.ssl_cert_login = false",
         "ssl_handshake_timeout = 5000",

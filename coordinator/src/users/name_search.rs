@@ -8,14 +8,14 @@ use super::{Pattern, rabbitmq_pattern};
 /// The limit on a compiled expression, which also bounds the time to match a name.
 const COMPILED_BYTES_MAX: usize = 256 * 1024;
 
-/// A compiled filter. It ignores case, and accepts the look-arounds that a policy accepts.
+/// A compiled filter. It ignores case, and accepts the PCRE syntax that a policy accepts.
 #[derive(Debug)]
 pub struct NameSearch(Engine);
 
 #[derive(Debug)]
 enum Engine {
     Plain(Regex),
-    WithLookaround(Pattern),
+    Converted(Pattern),
 }
 
 impl NameSearch {
@@ -24,11 +24,11 @@ impl NameSearch {
     /// # Errors
     /// One line that describes the mistake.
     pub fn new(text: &str, is_regex: bool) -> Result<NameSearch, String> {
-        if is_regex && has_lookaround(text) {
+        if is_regex && needs_conversion(text) {
             let native = rabbitmq_pattern::to_native(text)?;
             let pattern = Pattern::new(&format!("(?i){native}"));
             let pattern = pattern.map_err(|error| error.reason().to_owned())?;
-            return Ok(NameSearch(Engine::WithLookaround(pattern)));
+            return Ok(NameSearch(Engine::Converted(pattern)));
         }
         let expression = if is_regex { text.to_owned() } else { regex::escape(text) };
         let mut builder = RegexBuilder::new(&expression);
@@ -44,14 +44,17 @@ impl NameSearch {
     pub fn is_match(&self, name: &str) -> bool {
         match &self.0 {
             Engine::Plain(regex) => regex.is_match(name),
-            Engine::WithLookaround(pattern) => pattern.permits(name),
+            Engine::Converted(pattern) => pattern.permits(name),
         }
     }
 }
 
-fn has_lookaround(text: &str) -> bool {
+/// Whether `text` has a look-around, or a hyphen beside a class as in `[\w-.]`.
+fn needs_conversion(text: &str) -> bool {
     let parsed = ast::parse::Parser::new().parse(text);
-    parsed.is_err_and(|error| *error.kind() == ErrorKind::UnsupportedLookAround)
+    parsed.is_err_and(|error| {
+        matches!(error.kind(), ErrorKind::UnsupportedLookAround | ErrorKind::ClassRangeLiteral)
+    })
 }
 
 #[cfg(test)]
@@ -70,5 +73,11 @@ mod tests {
         }
         assert!(NameSearch::new("(?!a)", false).unwrap().is_match("x(?!a)"));
         assert!(NameSearch::new("(?!a", true).is_err());
+    }
+
+    #[test]
+    fn hyphen_after_a_class_is_a_literal() {
+        let search = NameSearch::new(r"^job[\w-.]+$", true).unwrap();
+        assert!(search.is_match("JOB-eu.7") && !search.is_match("job,7"));
     }
 }

@@ -7,7 +7,7 @@
 //!    heard neither the coordinator nor a peer. Only then can it have been skipped as silent.
 //! 3. A broker is *left behind* if its session has ended while its peers go on with the
 //!    coordinator. It sends its clients away, and then no declaration waits for it. After a gap, it
-//!    first has the time of its hold to open a new session.
+//!    first has the time of its hold to open a new session and read the tree.
 //! 4. In every other case, a broker routes by its cache.
 //!
 //! [`Freshness`] takes events and the time, and does no I/O. Its caller ticks it every [`TICK`].
@@ -180,7 +180,9 @@ impl Freshness {
     /// The cache has all that the coordinator had committed at `asked_at`.
     pub fn on_caught_up(&mut self, asked_at: Instant) {
         self.has_heard_coordinator = true;
-        self.hold.take_if(|hold| asked_at >= hold.began);
+        if self.hold.take_if(|hold| asked_at >= hold.began).is_some() {
+            self.must_register = false;
+        }
     }
 
     /// `peer` has answered the request that was sent at `asked_at`.
@@ -200,7 +202,13 @@ impl Freshness {
         }
         self.hold.take_if(|hold| hold.awaited.is_empty());
 
-        let is_expelled = report.is_unregistered && self.seen.session == SessionState::Disconnected;
+        let is_outdated = match self.seen.session {
+            SessionState::Disconnected => true,
+            // After a gap, the first report may come when the new session is already open.
+            SessionState::Reading => self.hold.is_some(),
+            SessionState::Current => false,
+        };
+        let is_expelled = report.is_unregistered && is_outdated;
         if report.role != BrokerRole::Serving {
             return;
         }
@@ -257,9 +265,10 @@ impl Freshness {
         self.peers.on_caught_up(peer, asked_at);
     }
 
-    /// Runs in the tick that ends a hold, so that no publish is routed in between.
+    /// Runs in the tick that ends a hold, so that no publish is routed in between. A new session is
+    /// not enough, because the cache lacks what was declared during the gap until the tree is read.
     fn leave_unless_registered(&mut self, now: Instant) {
-        self.must_register &= self.seen.session == SessionState::Disconnected;
+        self.must_register &= self.seen.session != SessionState::Current;
         if self.hold.is_none() && std::mem::take(&mut self.must_register) {
             self.left_behind = Some(now);
         }

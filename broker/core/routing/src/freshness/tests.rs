@@ -316,7 +316,7 @@ fn only_a_disconnected_broker_is_left_behind_and_only_by_a_serving_peer() {
 }
 
 #[test]
-fn woken_broker_keeps_its_clients_if_it_registers_during_the_hold() {
+fn woken_broker_keeps_its_clients_if_it_reads_the_tree_during_the_hold() {
     let mut broker = Broker::disconnected();
     broker.stall();
     for _ in 0..8 {
@@ -325,8 +325,30 @@ fn woken_broker_keeps_its_clients_if_it_registers_during_the_hold() {
         assert_eq!((broker.freshness.role(), broker.routes()), (BrokerRole::Serving, false));
     }
     broker.seen.session = SessionState::Reading;
+    broker.tick();
+    broker.freshness.on_caught_up(broker.now);
     broker.run(HOLD_MAX);
     assert_eq!((broker.freshness.role(), broker.routes()), (BrokerRole::Serving, true));
+}
+
+#[test]
+fn woken_broker_with_a_new_session_routes_nothing_until_it_has_read_the_tree() {
+    for session_at_report in [SessionState::Disconnected, SessionState::Reading] {
+        let mut broker = Broker::disconnected();
+        broker.seen.session = session_at_report;
+        broker.stall();
+        broker.gets(PEER, UNREGISTERED);
+        broker.seen.session = SessionState::Reading;
+        for _ in 0..100 {
+            broker.tick();
+            broker.gets(PEER, UNREGISTERED);
+            assert!(!broker.routes());
+        }
+        assert_eq!(broker.freshness.role(), BrokerRole::LeftBehind);
+        broker.seen.session = SessionState::Current;
+        broker.tick();
+        assert!(broker.routes());
+    }
 }
 
 #[test]
