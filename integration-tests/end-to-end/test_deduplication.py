@@ -42,7 +42,7 @@ class Deduplication(BackupTest):
     def test_the_manuals_example(self):
         [example] = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
         exec(example, {"pika": pika, "channel": self.channel.connection.channel()})
-        figures = self.http.get(f"/api/queues/{self.vhost}/invoices").json["deduplication"]
+        figures = self.http.get(f"/api/queues/{self.vhost}/statements").json["deduplication"]
         self.assertEqual((figures["keys"], figures["duplicates"]), (1, 1))
 
     def test_all_protocols_share_the_keys(self):
