@@ -35,6 +35,8 @@ pub struct ScheduleRule {
     cancelled: BTreeSet<Offset>,
     /// Committed messages that are neither released nor removed.
     waiting: BTreeMap<Offset, Waiting>,
+    /// The messages that were requeued with a retry delay, which an operator's release also ends.
+    retried: BTreeSet<Offset>,
     /// The offset of each released message's `Release` record.
     released: BTreeMap<Offset, Offset>,
     /// The epoch of the last enqueue, if it held only the front of a publish.
@@ -98,6 +100,7 @@ impl ScheduleRule {
     /// Forgets the committed log, which an unclean election is about to replace.
     pub fn forget_log(&mut self) {
         self.waiting.clear();
+        self.retried.clear();
         self.released.clear();
         self.cancelled.clear();
         self.split_in = None;
@@ -110,6 +113,10 @@ impl ScheduleRule {
     pub fn committed(&mut self, batch: &Batch, record: &Record) -> Result<(), String> {
         if let Record::Enqueue(enqueue) = record {
             return self.enqueued(batch, enqueue.time_ms);
+        }
+        if let Record::DelayedRequeue { runs } = record {
+            let offsets = runs.iter().flat_map(|it| it.run.first.0..it.run.end.0);
+            self.retried.extend(offsets.map(Offset));
         }
         let Record::Release { ranges } = record else { return Ok(()) };
         let mut offsets = ranges.iter().flat_map(|run| (run.first.0..run.end.0).map(Offset));
@@ -183,6 +190,9 @@ impl ScheduleRule {
 
     fn release(&mut self, offset: Offset, batch: &Batch) -> Result<(), String> {
         let Some(Waiting { epoch, due_us, queue_due_us }) = self.waiting.remove(&offset) else {
+            if self.release_requests.contains(&offset) && self.retried.remove(&offset) {
+                return Ok(());
+            }
             return Err(format!("{offset} was released although it was not scheduled"));
         };
         self.released.insert(offset, batch.base());
