@@ -64,7 +64,10 @@ class ClusterScenario:
             self.check_routes(brokers)
 
     def check_each_replica(self, brokers, state):
-        """Only leaders are read from, so each broker leads in turn."""
+        """Only leaders are read from, so each broker leads in turn.
+
+        The others stay drained at the end, or the balancer's handovers would interrupt a consumer.
+        """
         for leader in cluster.BROKERS:
             brokers.root.request(SET_BROKER_STATE, leader, None)
             for other in set(cluster.BROKERS) - {leader}:
@@ -75,8 +78,6 @@ class ClusterScenario:
 
             eventually(f"broker {leader} leads its queues", leads_its_queues)
             self.assertEqual(listing.of_cluster(brokers.sessions), state)
-        for broker in cluster.BROKERS:
-            brokers.root.request(SET_BROKER_STATE, broker, None)
         # A replica that cannot be read is rebuilt from the others, and then looks whole.
         for metrics in brokers.metrics():
             for name in REPAIRS:
