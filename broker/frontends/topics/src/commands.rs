@@ -26,10 +26,10 @@ use bellwether_frontends_common::Service;
 /// The appends in flight. Later commands wait and share the next one.
 const APPENDS_MAX: usize = 3;
 
-/// Up to [`LINGERING_ACKS_MAX`] acknowledgements wait for this long after an append. No client waits
-/// for them, and each would otherwise put a sync of its own before the next message.
-const ACK_INTERVAL: Duration = Duration::from_millis(5);
-const LINGERING_ACKS_MAX: u32 = 32;
+/// Up to [`LINGERING_MAX`] commands that no client waits for linger for this long after an append.
+/// Each would otherwise put a sync of its own before the next message or connect.
+const LINGER_INTERVAL: Duration = Duration::from_millis(5);
+const LINGERING_MAX: u32 = 32;
 
 /// The waiting bytes at which commands with an answer are refused. The others are acknowledgements
 /// and disconnects, which the deliveries and the connections bound.
@@ -50,7 +50,7 @@ struct State {
     discards: VecDeque<(u64, ConnectionId)>,
     next_answer: u64,
     /// The number of commands that wait for their append. `None` once they must not linger.
-    lingering_acks: Option<u32>,
+    lingering: Option<u32>,
     /// Makes a stopping broker wait for the last acknowledgements and disconnects.
     work: Option<TaskTrackerToken>,
     is_closed: bool,
@@ -67,7 +67,7 @@ impl Commands {
             waiters: VecDeque::new(),
             discards: VecDeque::new(),
             next_answer: 0,
-            lingering_acks: Some(0),
+            lingering: Some(0),
             work: None,
             is_closed: false,
         };
@@ -76,6 +76,15 @@ impl Commands {
 
     /// Submits a command whose answer does not matter.
     pub fn tell(&self, command: &Command) {
+        self.submit(command, matches!(command, Command::Session(_, Step::Acknowledge(_))));
+    }
+
+    /// Like [`Commands::tell`], for a command that can wait for the next append.
+    pub fn tell_soon(&self, command: &Command) {
+        self.submit(command, true);
+    }
+
+    fn submit(&self, command: &Command, may_linger: bool) {
         let mut state = self.state.lock();
         if let Command::Session(id, Step::DiscardWill | Step::Disconnect { with_will: false, .. }) =
             command
@@ -84,7 +93,7 @@ impl Commands {
             state.discards.push_back((number, *id));
         }
         if !state.is_closed {
-            self.push(&mut state, command);
+            self.push(&mut state, command, may_linger);
         }
     }
 
@@ -94,7 +103,7 @@ impl Commands {
             return Commit::refused(unavailable());
         }
         let (sender, receiver) = oneshot::channel();
-        let number = self.push(&mut state, command);
+        let number = self.push(&mut state, command, false);
         state.waiters.push_back((number, sender));
         Commit(Ok((number, receiver)))
     }
@@ -149,23 +158,23 @@ impl Commands {
         append: impl Fn(&Content) -> BoxFuture<'static, Result<(), ErrorBody>>,
     ) -> Result<Infallible, ErrorBody> {
         let mut appends = FuturesUnordered::new();
-        let (mut acks_due_at, mut is_lingering) = (Instant::now(), false);
+        let (mut due_at, mut is_lingering) = (Instant::now(), false);
         loop {
             let may_append = appends.len() < APPENDS_MAX;
             tokio::select! {
                 () = self.submitted.notified(), if may_append => {}
-                () = sleep_until(acks_due_at), if may_append && is_lingering => {}
+                () = sleep_until(due_at), if may_append && is_lingering => {}
                 Some(stored) = appends.next() => {
                     stored?;
                     continue;
                 }
             }
             let now = Instant::now();
-            is_lingering = now < acks_due_at && self.state.lock().lingering_acks.is_some();
+            is_lingering = now < due_at && self.state.lock().lingering.is_some();
             if is_lingering {
                 continue;
             }
-            acks_due_at = now + ACK_INTERVAL;
+            due_at = now + LINGER_INTERVAL;
             let (batches, work) = self.take();
             let stored = try_join_all(batches.iter().map(&append).collect::<Vec<_>>());
             appends.push(async move {
@@ -177,15 +186,14 @@ impl Commands {
         }
     }
 
-    fn push(&self, state: &mut State, command: &Command) -> u64 {
+    fn push(&self, state: &mut State, command: &Command, may_linger: bool) -> u64 {
         if state.work.is_none() {
             state.work = Some(self.service.track_connection());
             self.submitted.notify_one();
         }
-        if let Some(acks) = state.lingering_acks {
-            let is_ack = matches!(command, Command::Session(_, Step::Acknowledge(_)));
-            state.lingering_acks = (is_ack && acks < LINGERING_ACKS_MAX).then_some(acks + 1);
-            if state.lingering_acks.is_none() {
+        if let Some(count) = state.lingering {
+            state.lingering = (may_linger && count < LINGERING_MAX).then_some(count + 1);
+            if state.lingering.is_none() {
                 self.submitted.notify_one();
             }
         }
@@ -197,7 +205,7 @@ impl Commands {
     fn take(&self) -> (Vec<Content>, Option<TaskTrackerToken>) {
         let mut state = self.state.lock();
         state.charge.set(0);
-        state.lingering_acks = Some(0);
+        state.lingering = Some(0);
         (state.writer.take(), state.work.take())
     }
 }

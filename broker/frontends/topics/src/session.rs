@@ -43,6 +43,8 @@ pub struct Session {
     expiry_s: Option<u32>,
     /// Keeps a new subscription's messages behind its answer.
     is_paused: AtomicBool,
+    /// It is clean, and has neither a will nor a subscription, so no client can see when it ends.
+    only_publishes: AtomicBool,
 }
 
 impl Session {
@@ -66,6 +68,7 @@ impl Session {
     ) -> Result<(Session, Commit), ErrorBody> {
         // Only MQTT, whose sessions have client ids, allows dropping messages.
         let is_lossy = !request.client_id.is_empty();
+        let only_publishes = request.clean_start && request.expiry_s == 0 && request.will.is_none();
         let inbox = Mutex::new(Inbox::new(is_lossy));
         let mailbox = Arc::new(Mailbox { inbox, wake, is_reading: AtomicBool::new(false) });
         let command = match checked {
@@ -84,6 +87,7 @@ impl Session {
             with_will: false,
             expiry_s: None,
             is_paused: AtomicBool::new(false),
+            only_publishes: AtomicBool::new(only_publishes),
         };
         Ok((session, commit))
     }
@@ -102,6 +106,7 @@ impl Session {
         if !subscribes {
             return self.ask_each(changes).await;
         }
+        self.only_publishes.store(false, Ordering::Relaxed);
         self.hub.feed.ensure(&self.hub.service, &self.hub.host).await?;
         let stored = self.ask_each(changes).await?;
         self.is_paused.store(true, Ordering::Relaxed);
@@ -262,7 +267,11 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         let last = self.update(|inbox| inbox.disconnect(self.with_will, self.expiry_s));
-        self.hub.commands.tell(&Command::Session(self.id, last));
+        let last = Command::Session(self.id, last);
+        match *self.only_publishes.get_mut() {
+            true => self.hub.commands.tell_soon(&last),
+            false => self.hub.commands.tell(&last),
+        }
         self.hub.mailboxes.table().remove(&self.id);
     }
 }
