@@ -18,6 +18,8 @@ use crate::session::IncarnationSession;
 
 /// How long changes gather for a round, so that an election finishes first.
 const ROUND_DELAY: Duration = Duration::from_millis(400);
+/// The least time between two rounds for changed users, so that a burst of changes shares them.
+const USER_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// Documents per pipelined read: few enough that an election on the same session hardly waits.
 const READS_MAX: usize = 128;
 /// With more changed paths than this, a round reads everything.
@@ -105,6 +107,7 @@ struct Due {
     is_full: bool,
     changed: BTreeSet<Path>,
     is_mark_changed: bool,
+    has_changed_user: bool,
     is_urgent: bool,
 }
 
@@ -117,7 +120,7 @@ impl Due {
             SessionEvent::Changed(path) if !is_copied(&path) => {}
             SessionEvent::Changed(path) if self.changed.len() < CHANGED_MAX => {
                 // `user --zookeeper` writes past the brokers, so no broker has that change yet.
-                self.is_urgent |= path.is_within(&paths::users());
+                self.has_changed_user |= path.is_within(&paths::users());
                 self.changed.insert(path);
             }
             SessionEvent::Changed(_)
@@ -128,8 +131,9 @@ impl Due {
         }
     }
 
-    /// Waits until a round is due. `None` if the session has ended.
+    /// Waits until the next round is due. `None` if the session has ended.
     async fn wait(&mut self, events: &mut Events) -> Option<()> {
+        let users_due_at = tokio::time::Instant::now() + USER_ROUND_INTERVAL;
         while !self.is_urgent && !self.is_full && self.changed.is_empty() {
             self.add(events.recv().await?);
         }
@@ -137,6 +141,7 @@ impl Due {
         while !self.is_urgent {
             tokio::select! {
                 event = events.recv() => self.add(event?),
+                () = tokio::time::sleep_until(users_due_at), if self.has_changed_user => break,
                 () = &mut delay => break,
             }
         }

@@ -9,6 +9,7 @@ use bellwether_coordinator::records::{ClusterRecord, FORMAT};
 use bellwether_coordinator::users::UserRecord;
 use bellwether_journal::disk::crash::CrashDisk;
 use bellwether_protocol::ids::{BrokerId, ClusterId, StoreId};
+use bytes::Bytes;
 use uuid::Uuid;
 
 use super::*;
@@ -157,23 +158,59 @@ fn without_a_key_a_user_is_stored_without_its_verifier() {
     assert_eq!(UserRecord::parse(&user), Ok(expected));
 }
 
-#[tokio::test(start_paused = true)]
-async fn copy_follows_every_write() {
-    let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
-    let disk = CrashDisk::default();
-    let copy = open(&disk, None);
+fn create(path: Path, bytes: Bytes) -> Vec<Write> {
+    vec![Write::Create { path, bytes, ephemeral: false }]
+}
+
+/// Returns the session of the broker that has `copy`, and another one.
+async fn joined(embedded: &Embedded, copy: &Arc<MetadataCopy>) -> [Arc<dyn Coordinator>; 2] {
     let inner = embedded.connector(Duration::from_secs(10));
     let other = inner.connect().await.unwrap();
     let inner: Arc<dyn Connector> = Arc::new(inner);
-    let own = Counted { inner, copy: Arc::clone(&copy) }.connect().await.unwrap();
+    let own = Counted { inner, copy: Arc::clone(copy) }.connect().await.unwrap();
     let record = ClusterRecord {
         cluster: ClusterId(Uuid::nil()),
         format: FORMAT,
         unknown: Default::default(),
     };
-    let create = |path, bytes| vec![Write::Create { path, bytes, ephemeral: false }];
     own.write(create(paths::cluster(), record.to_bytes())).await.unwrap();
     assert!(copy.join(&*own, &Head::read(&*own).await.unwrap()).await.unwrap());
+    [own, other]
+}
+
+#[tokio::test(start_paused = true)]
+async fn lone_change_of_a_user_is_saved_at_once_and_a_burst_shares_rounds() {
+    let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
+    let disk = CrashDisk::default();
+    let copy = open(&disk, None);
+    let [own, other] = joined(&embedded, &copy).await;
+    other.make_parents(&paths::users()).await.unwrap();
+    let mut following = std::pin::pin!(reader::follow(&copy, &own));
+    let mut saved_after = async |millis| {
+        let time = Duration::from_millis(millis);
+        assert!(tokio::time::timeout(time, &mut following).await.is_err());
+        open_file(&disk.image(0)).copy().clone()
+    };
+    let add = |name: &str| other.write(create(paths::users().child(name), USER.into()));
+    saved_after(1_000).await;
+    add("lone").await.unwrap();
+    assert!(saved_after(5).await.documents.contains_key("/users/lone"));
+
+    let stamp = copy.position().unwrap().stamp.0;
+    for number in 0..10 {
+        add(&number.to_string()).await.unwrap();
+        saved_after(5).await;
+    }
+    assert!(saved_after(55).await.documents.contains_key("/users/9"));
+    assert_eq!(copy.position().unwrap().stamp.0, stamp + 1, "each round is one write");
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_follows_every_write() {
+    let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
+    let disk = CrashDisk::default();
+    let copy = open(&disk, None);
+    let [own, other] = joined(&embedded, &copy).await;
     let mut following = std::pin::pin!(reader::follow(&copy, &own));
     let mut a_second_later = async || {
         assert!(tokio::time::timeout(Duration::from_secs(1), &mut following).await.is_err());
