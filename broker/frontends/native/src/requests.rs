@@ -176,7 +176,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 
     /// The number of unanswered requests.
     pub(super) fn open_requests(&self) -> usize {
-        self.requests.len() + self.lookups.waiting()
+        self.requests.len() + self.counts.len() + self.lookups.waiting()
     }
 
     /// Answers a request from a task of its own.

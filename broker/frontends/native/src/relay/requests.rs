@@ -70,10 +70,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             RelayRequest::Counts { queue, touch, committed } => {
                 let (reply, answered) = oneshot::channel();
                 service.send_to(queue, ShardInput::Counts { queue, touch, committed, reply }).await;
-                self.answer_later(id, async move {
+                self.counts.push(Box::pin(async move {
                     let counts = await_shard(&service, queue, Outcome::NotDone, answered).await;
-                    counts.map(Response::RelayCounts)
-                });
+                    answer(id, counts.map(Response::RelayCounts))
+                }));
             }
             RelayRequest::Browse { queue, range } => {
                 self.answer_later(id, async move { browse_relayed(&service, queue, range).await });

@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::future::pending;
 use std::io;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use bellwether_admission::{Admission, WayIn};
@@ -37,6 +38,8 @@ use bellwether_shard::telemetry::memory::Uploader;
 use bellwether_shard::telemetry::overshoot::Overshoot;
 use bellwether_tls::CertificateIdentity;
 use bytes::BytesMut;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use publish::PublishState;
 use relay_origin::RelayOrigin;
 pub(super) use settle::no_such_consumer;
@@ -128,6 +131,9 @@ pub(super) struct Session<S> {
     /// When a step last waited for the catalog.
     step_refreshed_at: Option<tokio::time::Instant>,
     pub requests: JoinSet<Finished>,
+    /// The counts that wait for a shard. Applications ask at each redeclare, and a task for each
+    /// would cost more than the answer.
+    pub counts: FuturesUnordered<PendingAnswer>,
     pub lookups: LookupQueue,
     /// Reading is paused: see [`Session::must_pause_reading`].
     pub reading_paused: bool,
@@ -140,6 +146,8 @@ pub(super) struct Session<S> {
     /// relative sleep would restart forever.
     next_deadline_check: tokio::time::Instant,
 }
+
+type PendingAnswer = Pin<Box<dyn Future<Output = BrokerFrame> + Send + Sync>>;
 
 /// The kind of request task that finished.
 pub(super) enum Finished {
@@ -248,6 +256,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             settles: (0..service.shards.shards()).map(|_| Vec::new()).collect(),
             step_refreshed_at: None,
             requests: JoinSet::new(),
+            counts: FuturesUnordered::new(),
             lookups: LookupQueue::default(),
             reading_paused: false,
             changes: service.catalog.changes(),
@@ -345,6 +354,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }
             () = wait_for_mailbox(&shards, stalled) => self.publisher.tick(),
             Some(finished) = self.requests.join_next() => self.handle_finished(finished),
+            Some(answer) = self.counts.next() => self.outbox.push(answer),
             // The heartbeat timeout applies only while the socket is being read.
             () = tokio::time::sleep_until(silence_deadline), if reads => {
                 self.handle_silence(origin).await?;
