@@ -1,4 +1,4 @@
-//! Long holds: messages that a consumer has held for so long that its handler may hang. Some jobs
+//! Long holds: messages that a consumer has held long enough to suggest a hung handler. Some jobs
 //! do take long, so these are notes, and fail no health check.
 
 use std::cmp::Reverse;
