@@ -168,6 +168,7 @@ impl Checked {
         let driver = Driver::connect(&self.reach, "reader").await?;
         let mut reader =
             driver.client().reader(&self.stream).cursor(CURSOR).prefetch(20).start().await?;
+        let mut is_first_message = true;
         while !random.random_bool(CRASH_PROBABILITY) {
             let message = match reader.next().await {
                 Ok(message) => message,
@@ -178,6 +179,12 @@ impl Checked {
                 Err(error) => return Err(error.into()),
             };
             self.check(&message, None);
+            let is_after_gap = !self.ledger().has_reached(message.offset());
+            // The gap may have been reported to a reader that crashed, so ask what is removed.
+            if std::mem::take(&mut is_first_message) && is_after_gap {
+                let removed_below = driver.client().describe_stream(&self.stream).await?.first;
+                self.ledger().overtaken(0, removed_below.min(message.offset()));
+            }
             self.note(&format!("the cursor's reader {id:x} acks offset {}", message.offset()));
             let violation = self.ledger().ack(message.offset(), floor);
             self.report(violation);
