@@ -21,6 +21,9 @@ use super::{TopicLog, steward};
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a takeover gives this broker's previous connection to read a DISCONNECT that has arrived.
+const LAST_PACKETS_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// How long a question stays open, and so how often a broker that lags delays a subscription.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -80,6 +83,14 @@ pub(super) async fn await_own_hub(mut slot: watch::Receiver<Option<TopicLog>>, e
         Some(())
     };
     matches!(timeout(PROPAGATION_TIMEOUT, applied).await, Ok(Some(())))
+}
+
+/// Waits briefly for the client's previous connection to this broker to end by itself. A client that
+/// reconnects at once would otherwise overtake its own last acknowledgements and its DISCONNECT,
+/// and the takeover would publish its will (MQTT-3.14.4-3).
+pub(super) async fn wait_for_previous_connection(hub: &Hub, client_id: &str) {
+    let Some(previous) = hub.machine().own_connection(client_id) else { return };
+    wait_until(LAST_PACKETS_TIMEOUT, || !hub.mailboxes.table().contains_key(&previous)).await;
 }
 
 /// Waits until the log has the commands that the client's previous broker has submitted so far, if
@@ -172,7 +183,7 @@ async fn wait_until(limit: Duration, is_done: impl Fn() -> bool) {
     let deadline = Instant::now() + limit;
     let mut pause = PAUSE_MIN;
     while !is_done() && Instant::now() < deadline {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep_until(deadline.min(Instant::now() + pause).into()).await;
         pause = PAUSE_MAX.min(2 * pause);
     }
 }

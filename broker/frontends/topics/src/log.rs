@@ -131,6 +131,7 @@ impl TopicLog {
         checked: Option<NameHash>,
         wake: Arc<Notify>,
     ) -> Result<(Session, Resumed), ErrorBody> {
+        barriers::wait_for_previous_connection(&self.hub, &request.client_id).await;
         barriers::wait_for_previous_broker(&self.hub, &request.client_id).await?;
         let (mut session, commit) = Session::open(&self.hub, request, checked, wake)?;
         let Answer::Connected(resumed) = commit.answer().await? else { return Err(unavailable()) };

@@ -9,7 +9,7 @@ use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::mqtt::{Connect, Connection, Publish};
 use bellwether_protocol::topic_log::{EXCHANGE, QUEUE};
-use futures::future::try_join_all;
+use futures::future::{try_join, try_join_all};
 
 use super::{client, open, setup, start, subscriber, with_will};
 
@@ -48,6 +48,23 @@ async fn megabytes_of_wills_for_a_queue_that_is_down_hold_up_no_other_queue() ->
     cluster.broker(doomed).start()?;
     cluster.whole(&["single"]).await?;
     expect_wills(&mut cluster, other, "single", count + 1).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_that_reconnects_right_after_its_disconnect_leaves_no_will() -> Result<()> {
+    let mut cluster = start().await?;
+    let mut watcher = subscriber(&mut cluster, 1, "gone").await?;
+    let device = device(0);
+    let mut connection = open(&mut cluster, 1, &device).await?;
+    for _ in 0..100 {
+        connection.publish(Publish::new("state", "on", 1)).await?;
+        // The DISCONNECT is sent first, and the connect does not wait for its effect.
+        let both = try_join(connection.disconnect(), open(&mut cluster, 1, &device));
+        ((), connection) = both.await?;
+    }
+    connection.publish(Publish::new("gone", "end", 1)).await?;
+    assert_eq!(watcher.receive().await?.payload, "end");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

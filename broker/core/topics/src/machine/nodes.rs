@@ -83,6 +83,13 @@ impl Machine {
         session.will.is_some().then_some((node, broker))
     }
 
+    /// This client's connection to this node.
+    #[must_use]
+    pub fn own_connection(&self, client_id: &str) -> Option<ConnectionId> {
+        let id = self.index.by_client_id.get(client_id)?;
+        self.state.sessions[id].connection_at(self.node)
+    }
+
     /// The other nodes and their brokers.
     #[must_use]
     pub fn other_nodes(&self) -> Vec<(NodeId, BrokerId)> {
