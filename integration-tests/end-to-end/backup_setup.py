@@ -37,7 +37,12 @@ class BackupTest(ClusterTest):
         addresses = ",".join(broker.address for broker in self.cluster.brokers)
         command = [binary(), *words, "--json", "--vhost", self.vhost, "--connect", addresses]
         return subprocess.run(
-            command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+            command,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_SECONDS,
+            check=False,
         )
 
     def cli(self, line: str, stdin: str = "") -> Any:

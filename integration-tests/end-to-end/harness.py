@@ -33,7 +33,12 @@ def binary() -> str:
 def run_cli(*arguments: str, stdin: str = "") -> str:
     """Runs a `bellwether` command that must succeed, and returns its output."""
     done = subprocess.run(
-        [binary(), *arguments], input=stdin, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+        [binary(), *arguments],
+        input=stdin,
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_SECONDS,
+        check=False,
     )
     if done.returncode != 0:
         raise AssertionError(f"{arguments} failed: {done.stderr}")

@@ -43,7 +43,7 @@ class Issuer(ThreadingHTTPServer):
         self.refreshes = 0
         self.refresh_tokens: set[str] = set()
         self._codes: dict[str, Form] = {}
-        self._key = tempfile.NamedTemporaryFile()
+        self._key = tempfile.NamedTemporaryFile()  # noqa: SIM115 (__exit__ closes it)
         openssl("genrsa", "-out", self._key.name, "2048")
         threading.Thread(target=self.serve_forever, daemon=True).start()
 

@@ -23,7 +23,7 @@ export PATH="$tools/bin:$PATH"
 
 # Each package has a bundle for browsers, so its dependencies are not needed.
 export BROWSER_PACKAGES="$target/browser-packages"
-packages=(@stomp/stompjs@7.5.0 mqtt@5.17.0)
+packages=(@stomp/stompjs@7.5.0 mqtt@5.18.1)
 if [ "$(cat "$BROWSER_PACKAGES/versions" 2>/dev/null)" != "${packages[*]}" ]; then
     echo "Downloading with npm, into $BROWSER_PACKAGES: ${packages[*]}"
     rm -rf "$BROWSER_PACKAGES"

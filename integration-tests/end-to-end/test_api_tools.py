@@ -73,7 +73,9 @@ class Rabbitmqadmin(ClusterTest):
     def admin(self, line):
         port = f"--port={urlsplit(self.http.url).port}"
         command = [sys.executable, fetch_rabbitmqadmin(), "--host=127.0.0.1", port, "-fraw_json"]
-        done = subprocess.run([*command, *line.split()], capture_output=True, text=True)
+        done = subprocess.run(
+            [*command, *line.split()], capture_output=True, text=True, check=False
+        )
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         return done.stdout
 

@@ -49,7 +49,9 @@ class BrokerDown(BackupTest):
     def on_broker_1(self, line):
         command = [binary(), *line.split(), "--json", "--vhost", self.vhost, "--timeout", "5s"]
         command += ["--connect", self.cluster.broker(1).address]
-        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        return subprocess.run(
+            command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
+        )
 
     def test_the_other_queues_are_saved(self):
         for queue, broker in [("away", 2), ("orders", 1), ("scratch", 2)]:

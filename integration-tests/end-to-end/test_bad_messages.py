@@ -5,7 +5,6 @@ from decimal import Decimal
 from pathlib import Path
 
 import pika
-
 from harness import Http, eventually
 from queue_setup import QueueTest
 

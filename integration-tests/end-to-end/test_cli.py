@@ -66,7 +66,12 @@ class CommandTest(ClusterTest):
     def attempt(self, *arguments, redirection="", stdin=""):
         command = ["sh", "-c", f'exec "$@" {redirection}', "sh", *self.command(*arguments)]
         return subprocess.run(
-            command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+            command,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_SECONDS,
+            check=False,
         )
 
     def assert_fails(self, code, cause, *arguments, **options):
@@ -235,7 +240,7 @@ class FailingOutput(ClusterTest):
         for words in [["consume", "jobs"], ["get", "jobs", "-n10"]] * 2:
             with open("/dev/full", "w") as full:
                 command = [binary(), *words, connect]
-                done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE)
+                done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, check=False)
             self.assertNotEqual(done.returncode, 0)
         lines = self.cluster.cli("get", "jobs", "-n10", "--json").splitlines()
         self.assertEqual([json.loads(line)["returns"] for line in lines], [0] * 10)

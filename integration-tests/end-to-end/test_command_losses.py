@@ -25,6 +25,7 @@ class CommandTest(QueueTest):
             capture_output=True,
             text=True,
             timeout=TIMEOUT_SECONDS,
+            check=False,
         )
         self.assertEqual(done.returncode, code, done.stderr)
         return done
@@ -61,7 +62,9 @@ class Pipes(CommandTest):
         self.addCleanup(os.close, writer)
         for flags, code, ready in (([], 1, 5), (["--bulk"], 0, 0)):
             command = self.command("consume", "idle", "--timeout=2s", *flags)
-            done = subprocess.run(command, stdout=writer, stderr=subprocess.PIPE, timeout=TIMEOUT_SECONDS)
+            done = subprocess.run(
+                command, stdout=writer, stderr=subprocess.PIPE, timeout=TIMEOUT_SECONDS, check=False
+            )
             self.assertEqual((done.returncode, self.counts("idle")["ready"]), (code, ready))
             self.assertEqual(b"took nothing" in done.stderr, code == 1)
 

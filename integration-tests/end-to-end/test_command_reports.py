@@ -17,6 +17,7 @@ class Reports(ClusterTest):
             capture_output=True,
             text=True,
             timeout=TIMEOUT_SECONDS,
+            check=False,
         )
         self.assertEqual(done.returncode, code, done.stderr)
         return done.stdout + done.stderr

@@ -15,7 +15,9 @@ class ConnectUrl(ClusterTest):
             url = f"bellwether://ann:{password}@{self.cluster.broker(1).address}/shop"
             variables = os.environ | {"BELLWETHER_USER": "other", "BELLWETHER_VHOST": "/"}
             command = [binary(), "queue", "declare", "jobs", "--connect", url, *flags]
-            done = subprocess.run(command, env=variables, capture_output=True, timeout=TIMEOUT_SECONDS)
+            done = subprocess.run(
+                command, env=variables, capture_output=True, timeout=TIMEOUT_SECONDS, check=False
+            )
             self.assertNotIn(b"plums", done.stdout + done.stderr)
             return done.returncode
 

@@ -41,7 +41,8 @@ class Deduplication(BackupTest):
 
     def test_the_manuals_example(self):
         [example] = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
-        exec(example, {"pika": pika, "channel": self.channel.connection.channel()})
+        names = {"pika": pika, "channel": self.channel.connection.channel()}
+        exec(example, names)  # noqa: S102 (the code is from our own manual)
         figures = self.http.get(f"/api/queues/{self.vhost}/statements").json["deduplication"]
         self.assertEqual((figures["keys"], figures["duplicates"]), (1, 1))
 

@@ -24,7 +24,12 @@ class DefinitionsTest(ClusterTest):
         if login:
             environment["BELLWETHER_USER"], environment["BELLWETHER_PASSWORD"] = login
         done = subprocess.run(
-            command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, env=environment
+            command,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_SECONDS,
+            env=environment,
+            check=False,
         )
         self.assertEqual(done.returncode, code, done.stdout + done.stderr)
         return done.stdout + done.stderr

@@ -51,7 +51,7 @@ class DevWithZooKeeper(unittest.TestCase):
 
     def finish(self, *words, **variables):
         options = {"capture_output": True, "text": True, "timeout": 3 * TIMEOUT_SECONDS}
-        return subprocess.run([binary(), *words], env=self.env | variables, **options)
+        return subprocess.run([binary(), *words], env=self.env | variables, **options, check=False)
 
     def test_the_demo_fails_over_and_leaves_nothing_behind(self):
         demo = self.finish("demo", "--zookeeper", "--json", "--count=2000")

@@ -121,7 +121,9 @@ class PasswordFiles(unittest.TestCase):
 
         def run(*words):
             command = [binary(), *words, f"--connect={server.addresses['clients']}"]
-            return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+            return subprocess.run(
+                command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
+            )
 
         self.assertNotIn(self.HINT, run("queue", "list", *server.client_flags).stderr)
         added = run("user", "add", "shop", f"--new-password-file={spaced}", *server.client_flags)

@@ -786,7 +786,9 @@ class StoppedQueue(LossTest):
 
     def run_cli(self, line):
         command = [binary(), *line.split(), "--vhost", self.vhost, "--connect", self.cluster.broker(1).address]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        done = subprocess.run(
+            command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
+        )
         return done.returncode == 0
 
     def test_a_will_waits_for_a_queue_that_stops_while_it_is_on_its_way(self):

@@ -16,7 +16,9 @@ PASSWORD = "a long password"
 
 def run(*command: str) -> str:
     """Returns the output of a command that must succeed."""
-    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    done = subprocess.run(
+        command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
+    )
     if done.returncode != 0:
         raise AssertionError(f"{command[0]} failed: {done.stderr}")
     return done.stdout

@@ -54,7 +54,11 @@ class SessionTest(ClusterTest):
     def refusal(self, *arguments: str) -> str:
         where = ["--vhost", self.vhost, "--connect", self.cluster.broker(1).address]
         done = subprocess.run(
-            [binary(), *arguments, *where], capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+            [binary(), *arguments, *where],
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_SECONDS,
+            check=False,
         )
         self.assertIn(done.returncode, (1, 2), (arguments, done.stdout))
         return done.stderr

@@ -36,7 +36,12 @@ class PasswordChanges(unittest.TestCase):
     def native(self, password):
         command = self.command("-", "queue", "list")
         done = subprocess.run(
-            command, input=password, text=True, capture_output=True, timeout=TIMEOUT_SECONDS
+            command,
+            input=password,
+            text=True,
+            capture_output=True,
+            timeout=TIMEOUT_SECONDS,
+            check=False,
         )
         self.assertTrue(done.returncode == 0 or "refused" in done.stderr, done.stderr)
         return done.returncode == 0

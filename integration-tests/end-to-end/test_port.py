@@ -106,7 +106,7 @@ class PortTest(ClusterTest):
     def test_a_port_for_other_machines_needs_tls_or_an_opt_out(self):
         # --print-config checks the addresses without binding them.
         command = [binary(), "serve", "--print-config", "--http-listen=0.0.0.0:15672"]
-        refused = subprocess.run(command, capture_output=True, text=True)
+        refused = subprocess.run(command, capture_output=True, text=True, check=False)
         self.assertEqual(refused.returncode, 2)
         self.assertIn("--http-plaintext-login", refused.stderr)
         subprocess.run([*command, "--http-plaintext-login"], check=True, capture_output=True)

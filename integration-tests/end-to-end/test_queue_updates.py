@@ -13,7 +13,12 @@ class UpdateTest(QueueTest):
     def run_command(self, line, code=0):
         command = [binary(), *line.split(), "--connect", self.cluster.broker(1).address]
         done = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_SECONDS,
+            check=False,
         )
         self.assertEqual(done.returncode, code, f"{line}: {done.stdout}{done.stderr}")
         return done.stdout + done.stderr

@@ -69,5 +69,7 @@ class RabbitMqMetrics(ClusterTest):
         file = self.cluster.path / "rules-test.json"
         file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
         command = ["promtool", "test", "rules", file]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        done = subprocess.run(
+            command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
+        )
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)

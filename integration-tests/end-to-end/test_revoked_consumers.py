@@ -38,7 +38,7 @@ class Consumer(threading.Thread):
         try:
             while True:
                 self.received += self.receive()
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 (the test checks what ended the thread)
             self.error = error
 
 
@@ -159,7 +159,9 @@ class RevokedConsumers(unittest.TestCase):
             reason = "ended the socket" if name == "stream-stream" else "may not read"
             self.assertIn(reason, str(consumer.error), name)
         for name in QUEUES:
-            eventually(f"{name} has it", lambda: self.admin.basic_get(name, True)[2] == b"<held>")
+            eventually(
+                f"{name} has it", lambda name=name: self.admin.basic_get(name, True)[2] == b"<held>"
+            )
 
     def test_a_short_denial_only_delays_their_messages(self):
         self.deny_until_all_are_held()

@@ -53,7 +53,12 @@ class SignIn(unittest.TestCase):
         command = [binary(), *arguments, "--connect", self.ports["clients"]]
         environment = {**os.environ, **variables}
         return subprocess.run(
-            command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+            command,
+            env=environment,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_SECONDS,
+            check=False,
         )
 
     def test_expiry_closes_every_connection_that_has_not_renewed(self) -> None:

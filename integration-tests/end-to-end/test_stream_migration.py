@@ -69,9 +69,13 @@ class Side:
 
     def __init__(self, amqp_port, stream_port):
         self.amqp_port = amqp_port
-        self.login = dict(
-            host="127.0.0.1", port=stream_port, vhost="shop", username="admin", password=PASSWORD
-        )
+        self.login = {
+            "host": "127.0.0.1",
+            "port": stream_port,
+            "vhost": "shop",
+            "username": "admin",
+            "password": PASSWORD,
+        }
 
     @staticmethod
     def of(cluster):

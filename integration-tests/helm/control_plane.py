@@ -100,8 +100,10 @@ class ControlPlane:
     def _write_credentials(self) -> None:
         for options in [
             "-subj /CN=ca -keyout ca.key -out ca.crt -addext keyUsage=keyCertSign",
-            "-subj /CN=api -keyout api.key -out api.crt -CA ca.crt -CAkey ca.key "
-            f"-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{REMOTE}",
+            (
+                "-subj /CN=api -keyout api.key -out api.crt -CA ca.crt -CAkey ca.key "
+                f"-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{REMOTE}"
+            ),
         ]:
             command = f"openssl req -x509 -newkey rsa:2048 -nodes {options}"
             subprocess.run(command.split(), cwd=self.directory, check=True, capture_output=True)

@@ -125,7 +125,7 @@ class Release:
         """Returns the output, or raises the errors as a RuntimeError."""
         target = [f"--kubeconfig={self.api.kubeconfig}", f"--namespace={self.namespace}"]
         command = [program, *target, *arguments]
-        done = subprocess.run(command, input=stdin, capture_output=True, text=True)
+        done = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
         if done.returncode != 0:
             raise RuntimeError(done.stderr)
         return done.stdout

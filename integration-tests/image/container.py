@@ -75,6 +75,7 @@ class Container:
             capture_output=True,
             text=True,
             timeout=TIMEOUT_SECONDS,
+            check=False,
         )
 
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:

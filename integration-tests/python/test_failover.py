@@ -13,7 +13,6 @@ message is lost, duplicated or out of order.
 
 import json
 import os
-import socket
 import sys
 import threading
 import time
@@ -81,7 +80,7 @@ class PyAmqp:
     def poll(self):
         try:
             self.connection.drain_events(timeout=POLL_SECONDS)
-        except socket.timeout:
+        except TimeoutError:
             pass
 
 
@@ -175,7 +174,7 @@ def start_thread(work):
     def run():
         try:
             work()
-        except Exception:
+        except Exception:  # noqa: BLE001 (the thread's last-resort handler)
             traceback.print_exc()
             # The main thread may be blocked on stdin.
             os._exit(1)

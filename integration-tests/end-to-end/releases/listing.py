@@ -41,11 +41,11 @@ IN_FORCE = fields(
 POLICY = fields("limits dead_letters expires_ms alternate")
 EXCHANGE = fields("kind internal auto_delete alternate")
 EXCHANGE_POLICY = fields("policy given_alternate")
-COUNTS = dict.fromkeys(
+COUNT_NAMES = (
     "enqueued ready delivered settled purged consumers bytes high_watermark log_end expired "
-    "undeliverable dropped dead_lettered dead_letters_waiting delayed".split(),
-    0,
+    "undeliverable dropped dead_lettered dead_letters_waiting delayed"
 )
+COUNTS = dict.fromkeys(COUNT_NAMES.split(), 0)
 CHANGING_COUNTS = ("consumers", "high_watermark", "log_end", "delayed")
 
 
@@ -135,7 +135,8 @@ def messages(session: Session, queue: str) -> Iterator[Any]:
         _, _, runs, start, end, *_ = session.request(BROWSE, queue, start, None, PAGE, 1 << 20)
         for first, _, returns, time_ms, exchange, key, run, *_ in runs:
             for offset, message in enumerate(run, first):
-                headers, body, priority, ttl_ms = [*message, None, None][:4]
+                headers, body, *optional = message
+                priority, ttl_ms = [*optional, None, None][:2]
                 yield {
                     "offset": offset,
                     "returns": returns,

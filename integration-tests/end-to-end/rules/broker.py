@@ -98,6 +98,7 @@ class Broker:
             capture_output=True,
             text=True,
             timeout=TIMEOUT_SECONDS,
+            check=False,
         )
 
     def audited_refusals(self, user: str) -> list[Any]:

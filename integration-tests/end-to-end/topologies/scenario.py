@@ -102,7 +102,7 @@ class Scenario:
         def work() -> None:
             try:
                 client(self._run, name, Random(f"{self._seed} {name}"))
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 (the history reports a thread's failure)
                 self._run.history.errors.append(f"{name}: {error!r}\n{traceback.format_exc()}")
 
         thread = Thread(target=work, name=name, daemon=True)

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 
 from harness import TIMEOUT_SECONDS, eventually
+
 from rules.broker import ADMIN, LIMITS
 from rules.vhost import Vhost
 from rules.way import Message, Send, Way

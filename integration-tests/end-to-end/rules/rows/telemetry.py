@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from harness import eventually
+
 from rules.broker import ADMIN, AUDITED
 from rules.vhost import Vhost
 from rules.way import Message, Way

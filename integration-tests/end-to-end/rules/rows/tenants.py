@@ -1,6 +1,7 @@
 """The limits of a virtual host and of a user, and operator policies."""
 
 from harness import eventually
+
 from rules.vhost import Vhost
 from rules.way import Message, Way
 

@@ -1,9 +1,11 @@
 """AMQP 0-9-1, through Pika."""
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, ClassVar
 
 import pika  # type: ignore[import-untyped, import-not-found, unused-ignore]
 from harness import eventually
+
 from rules.way import NO_OPERATIONS, Message, Send, Take, Way, queue_arguments
 
 
@@ -14,7 +16,7 @@ def publish_on(channel: Any, message: Message) -> None:
 
 class Amqp091(Way):
     errors = (pika.exceptions.AMQPError,)
-    causes = {
+    causes: ClassVar[Mapping[str, str]] = {
         "access": "ACCESS_REFUSED",
         "revoked": "CONNECTION_FORCED",
         "owner": "RESOURCE_LOCKED",
@@ -29,7 +31,7 @@ class Amqp091(Way):
         "channels": "NOT_ALLOWED.*channel limit",
         "queues": "PRECONDITION_FAILED.*queue limit",
     }
-    exempt = {
+    exempt: ClassVar[Mapping[str, str]] = {
         **NO_OPERATIONS,
         "its connections count": "uncounted_connections",
         "it manages neither users nor MQTT sessions": "session_takeover administration_audit",

@@ -1,16 +1,18 @@
 """AMQP 1.0, through Qpid Proton, with RabbitMQ's management requests."""
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, ClassVar
 
 import proton  # type: ignore[import-not-found, unused-ignore]
 from amqp10_client import Amqp10Client, Amqp10Error
+
 from rules.broker import PASSWORD
 from rules.way import NO_OPERATIONS, Message, Refused, Send, Take, Way, queue_arguments
 
 
 class Amqp10(Way):
     errors = (Amqp10Error, Refused)
-    causes = {
+    causes: ClassVar[Mapping[str, str]] = {
         "access": "unauthorized-access|^403",
         "revoked": "unauthorized-access",
         "owner": "resource-locked|^400.*exclusive",
@@ -25,7 +27,7 @@ class Amqp10(Way):
         "channels": "resource-limit-exceeded.*channel limit",
         "queues": "^4.*queue limit",
     }
-    exempt = {
+    exempt: ClassVar[Mapping[str, str]] = {
         **NO_OPERATIONS,
         "its connections count": "uncounted_connections",
         "the broker offers it no transactions": "transaction_permission transaction_alarm",

@@ -1,13 +1,15 @@
 """The HTTP API."""
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, ClassVar
 
 from harness import eventually
+
 from rules.way import Basis, Message, Refused, Send, Take, Way, queue_arguments
 
 
 class HttpApi(Way):
-    causes = {
+    causes: ClassVar[Mapping[str, str]] = {
         "access": "^401",
         "revoked": "^401",
         "owner": "^400.*(exclusive|connection)",
@@ -19,7 +21,7 @@ class HttpApi(Way):
         "quota": "^400.*-max",
         "queues": "^400.*queue limit",
     }
-    exempt = {
+    exempt: ClassVar[Mapping[str, str]] = {
         "its connections do not count": "vhost_connections user_connections user_channels",
         "it has no transactions": "transaction_permission transaction_alarm",
         "a caller holds nothing between requests": "prefetch_max consumers_max producers_max",

@@ -1,11 +1,12 @@
 """Links: shovels within the virtual host that the user owns. A refusal blocks or stops them."""
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, ClassVar
 
 from harness import eventually
+
 from rules.broker import IMPERSONATOR
 from rules.way import NO_OPERATIONS, Message, Refused, Send, Take, Way, queue_arguments
 from rules.ways.amqp091 import Amqp091, publish_on
@@ -14,11 +15,12 @@ NAMES = (f"shovel-{number}" for number in itertools.count())
 
 
 class Link(Way):
-    causes = Amqp091.causes | {
+    causes: ClassVar[Mapping[str, str]] = {
+        **Amqp091.causes,
         "access": "^401|ACCESS_REFUSED",
         "revoked": "CONNECTION_FORCED|ACCESS_REFUSED",
     }
-    exempt = {
+    exempt: ClassVar[Mapping[str, str]] = {
         **NO_OPERATIONS,
         "its connections do not count": "vhost_connections user_connections user_channels",
         "it binds and deletes only its own queue": """

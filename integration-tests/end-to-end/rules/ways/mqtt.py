@@ -1,14 +1,23 @@
 """MQTT 5, through Eclipse Paho."""
 
+from collections.abc import Mapping
+from typing import ClassVar
+
 from mqtt_client import MqttClient
+
 from rules.broker import PASSWORD
 from rules.way import NO_OPERATIONS, Message, Refused, Send, Take, Way
 
 
 class Mqtt(Way):
     errors = (ConnectionError, Refused)
-    causes = {"access": "0x87", "revoked": "DISCONNECT 0x87", "size": "0x97", "connections": "0x97"}
-    exempt = {
+    causes: ClassVar[Mapping[str, str]] = {
+        "access": "0x87",
+        "revoked": "DISCONNECT 0x87",
+        "size": "0x97",
+        "connections": "0x97",
+    }
+    exempt: ClassVar[Mapping[str, str]] = {
         **NO_OPERATIONS,
         "its connections count": "uncounted_connections",
         "it has no channels": "user_channels",

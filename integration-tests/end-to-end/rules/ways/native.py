@@ -1,8 +1,9 @@
 """The native protocol, through the Python client. It checks nothing before it sends a request."""
 
 import itertools
+from collections.abc import Mapping
 from functools import cache
-from typing import Any
+from typing import Any, ClassVar
 from uuid import UUID
 
 from rules.broker import native
@@ -19,7 +20,7 @@ ONLY_USER_ID = b"\x01\xff\xff\0\0\0\0" + b"\x00\x10"
 
 class Native(Way):
     errors = (native.BrokerError, Refused)
-    causes = {
+    causes: ClassVar[Mapping[str, str]] = {
         "access": "code 208|^error: .*may not",
         "revoked": "code 208",
         "owner": "code 206",
@@ -32,7 +33,7 @@ class Native(Way):
         "connections": "code 106",
         "queues": "code 211",
     }
-    exempt = {
+    exempt: ClassVar[Mapping[str, str]] = {
         "its connections count": "uncounted_connections",
         "it has no channels": "user_channels",
         "it has no transactions": "transaction_permission transaction_alarm",

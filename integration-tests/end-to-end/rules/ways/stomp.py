@@ -1,11 +1,13 @@
 """STOMP 1.2, where subscriptions declare, bind and delete queues."""
 
 from collections.abc import Mapping
+from typing import ClassVar
+
+from stomp_client import StompClient, StompError
 
 from rules.broker import PASSWORD
 from rules.way import NO_OPERATIONS, Message, Send, Take, Way, queue_arguments
 from rules.ways.amqp091 import Amqp091
-from stomp_client import StompClient, StompError
 
 DURABLE = {"durable": "true", "auto-delete": "false"}
 
@@ -22,8 +24,12 @@ def headers_of(message: Message) -> dict[str, str]:
 
 class Stomp(Way):
     errors = (StompError,)
-    causes = Amqp091.causes | {"revoked": "ACCESS_REFUSED", "size": "CONTENT_TOO_LARGE"}
-    exempt = {
+    causes: ClassVar[Mapping[str, str]] = {
+        **Amqp091.causes,
+        "revoked": "ACCESS_REFUSED",
+        "size": "CONTENT_TOO_LARGE",
+    }
+    exempt: ClassVar[Mapping[str, str]] = {
         **NO_OPERATIONS,
         "its connections count": "uncounted_connections",
         "it has no channels": "user_channels",

@@ -1,19 +1,23 @@
 """The stream protocol. Its queues are streams, and its exchanges are super streams."""
 
+from collections.abc import Mapping
+from typing import ClassVar
+
 import proton  # type: ignore[import-not-found, unused-ignore]
+from stream_client import Key, StreamClient, StreamError, listed, string
+
 from rules.broker import PASSWORD
 from rules.way import NO_OPERATIONS, Message, Send, Take, Way
-from stream_client import Key, StreamClient, StreamError, listed, string
 
 
 class Stream(Way):
     errors = (StreamError,)
-    causes = {
+    causes: ClassVar[Mapping[str, str]] = {
         "connections": "^code 12:",
         **dict.fromkeys(("access", "revoked", "owner", "reserved"), "^code 16:"),
         **dict.fromkeys(("user-id", "size", "quota", "count", "queues"), "^code 17:"),
     }
-    exempt = {
+    exempt: ClassVar[Mapping[str, str]] = {
         **NO_OPERATIONS,
         "its connections count": "uncounted_connections",
         "it has no channels": "user_channels",
