@@ -129,7 +129,7 @@ unpack_mosquitto() {
 }
 
 case "$2" in
-    bellwether) exec "$(dirname "${BASH_SOURCE[0]}")/../integration-tests/install.sh" ;;
+    bellwether) exec "$(dirname "${BASH_SOURCE[0]}")/../integration-tests/install.sh" --no-node ;;
     rabbitmq) bring_rabbitmq ;;
     nats) bring_nats ;;
     mosquitto) is_ready mosquitto distribution || unpack_mosquitto ;;

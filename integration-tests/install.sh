@@ -1,20 +1,34 @@
 #!/usr/bin/env bash
 # Installs what the tests need besides Rust, with apt-get, as root or with sudo. If nothing is
-# missing, it needs neither.
+# missing, it needs neither. It only checks for Node.js, because Debian's package is too old.
 #
 #   install.sh              what every test needs
+#   install.sh --no-node    the same, without the check for Node.js
 #   install.sh --minimal    only a C compiler and ZooKeeper (alias: --chaos)
 set -euo pipefail
 
+min_node_version=26
+
 case "$*" in
     "") tier=all ;;
+    --no-node) tier=no-node ;;
     --minimal | --chaos) tier=minimal ;;
-    *) echo "install.sh: unknown argument $*; use --minimal or none." >&2; exit 2 ;;
+    *) echo "install.sh: unknown argument $*; use --minimal, --no-node or none." >&2; exit 2 ;;
 esac
 
 die() {
     echo "install.sh: $*" >&2
     exit 1
+}
+
+# The web UI's lints and the tests with JavaScript clients run node and npm.
+require_node() {
+    local version
+    local advice="Install Node.js $min_node_version or later, with npm, from https://nodejs.org."
+    version="$(node --version 2>/dev/null)" || die "node is not on the PATH. $advice"
+    local major="${version%%.*}"
+    [ "${major#v}" -ge "$min_node_version" ] || die "Node.js $version is too old. $advice"
+    command -v npm >/dev/null || die "npm is not on the PATH. $advice"
 }
 
 find_missing_minimal() {
@@ -37,10 +51,9 @@ find_missing_others() {
     /usr/bin/python3 -c "import amqp" 2>/dev/null || missing+=(python3-amqp)
     /usr/bin/python3 -c "import yaml" 2>/dev/null || missing+=(python3-yaml)
     command -v mosquitto_pub >/dev/null || missing+=(mosquitto-clients)
-    # The web UI's browser tests, and the type check and lint of its scripts.
+    # The web UI's browser tests.
     command -v chromium chromium-browser google-chrome >/dev/null || missing+=(chromium)
     command -v chromedriver >/dev/null || missing+=(chromium-driver)
-    command -v npm >/dev/null || missing+=(npm)
     command -v pgrep >/dev/null || missing+=(procps)
     command -v git >/dev/null || missing+=(git)
     command -v curl >/dev/null || missing+=(curl)
@@ -99,6 +112,7 @@ find_missing() {
     wanted=("${missing[@]}" "${unpacked[@]}")
 }
 
+[ "$tier" != all ] || require_node
 find_missing
 [ ${#wanted[@]} -gt 0 ] || exit 0
 

@@ -41,7 +41,7 @@ case "$runs" in
 '' | *[!0-9]* | 0) echo "upgrade.sh: --runs $runs: give a number from 1" >&2; exit 2 ;;
 esac
 
-"$here/install.sh"
+"$here/install.sh" --no-node
 command -v cargo >/dev/null || { echo "There is no cargo: install Rust from https://rustup.rs first." >&2; exit 1; }
 
 target="${CARGO_TARGET_DIR:-$root/target}"
