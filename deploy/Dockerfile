@@ -2,7 +2,7 @@
 # It runs `bellwether serve`. Pass settings as BELLWETHER_* variables, or as flags after `serve`.
 # Without any cluster setting the broker is standalone, in place of RabbitMQ: see docs/start/docker.md.
 
-FROM rust:1.90-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /build
 COPY . .
 # Keep compressed line tables, so that backtraces have line numbers.

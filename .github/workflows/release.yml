@@ -40,7 +40,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # A binary that is linked against the runner's newer glibc would not start on Debian 12.
     # The compiler is the one that ran the tests: see .github/actions/prepare.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 90
     env:
       ARCH: ${{ matrix.arch }}

@@ -46,7 +46,6 @@ const FILE_THREADS_MAX: usize = 512;
 const COMMAND_THREADS_MAX: usize = 4;
 
 /// Parses the command line, runs the command and returns its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     let code = run_command_line();
     serve::logs::flush();

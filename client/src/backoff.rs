@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::config::Config;
 

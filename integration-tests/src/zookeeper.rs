@@ -327,9 +327,9 @@ impl Ensemble {
 
     /// The server that is currently the leader or standalone.
     pub async fn leader(&self) -> Result<usize> {
-        for server in 0..self.servers.len() {
-            if let Ok(Mode::Leader | Mode::Standalone) = self.servers[server].mode().await {
-                return Ok(server);
+        for (index, server) in self.servers.iter().enumerate() {
+            if let Ok(Mode::Leader | Mode::Standalone) = server.mode().await {
+                return Ok(index);
             }
         }
         bail!("no server of the ensemble leads")

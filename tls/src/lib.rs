@@ -51,7 +51,7 @@ pub const TLS_FIRST_BYTE: u8 = 0x16;
 /// [`TlsError::Setup`] if there is none.
 pub fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
     #[cfg(feature = "ring")]
-    let provider = Some(Arc::new(rustls::crypto::ring::default_provider()));
+    let provider = Some(Arc::new(ring_provider()));
     #[cfg(not(feature = "ring"))]
     let provider = CryptoProvider::get_default().cloned();
     let missing = "rustls has no crypto provider: call CryptoProvider::install_default first, or \
@@ -59,13 +59,21 @@ pub fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
     provider.ok_or_else(|| TlsError::Setup(missing.to_owned()))
 }
 
+/// Clients offer X25519 first, because ring's P-384 is several times slower.
+#[cfg(feature = "ring")]
+fn ring_provider() -> CryptoProvider {
+    use rustls::crypto::ring::{self, kx_group};
+    #[expect(deprecated, reason = "post-quantum key exchange needs aws-lc, a large C library")]
+    let provider = ring::default_provider();
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    CryptoProvider { kx_groups, ..provider }
+}
+
 /// Installs [`provider`] as the process default, for libraries that do not take one explicitly.
 /// Only the first call has an effect.
 #[cfg(feature = "ring")]
 pub fn install_provider() {
-    if CryptoProvider::get_default().is_none()
-        && rustls::crypto::ring::default_provider().install_default().is_err()
-    {
+    if CryptoProvider::get_default().is_none() && ring_provider().install_default().is_err() {
         tracing::debug!("another thread installed the crypto provider first");
     }
 }

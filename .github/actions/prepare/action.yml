@@ -16,10 +16,14 @@ runs:
     - name: Install Rust
       shell: bash
       run: |
-        rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
-        rustup default 1.95.0
+        rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt
+        rustup default 1.100.1
         # The key of the build cache includes every installed toolchain.
         rustup toolchain uninstall stable
+
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 26
 
     - name: Install what the tests need
       shell: bash

@@ -23,7 +23,7 @@ impl Table {
     /// Creates a table without column headers.
     pub fn plain() -> Table {
         let mut table = comfy_table::Table::new();
-        table.load_preset(presets::NOTHING);
+        table.load_style(presets::NOTHING);
         Table(table)
     }
 

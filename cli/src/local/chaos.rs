@@ -8,7 +8,7 @@ use bellwether_client::Client;
 use clap::{Args, ValueEnum};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::sleep;

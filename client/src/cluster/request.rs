@@ -237,6 +237,7 @@ impl<Q: PrepareRequest> RetryLoop<'_, Q> {
         attempt
     }
 
+    #[expect(clippy::result_large_err, reason = "the caller returns the attempt by value")]
     async fn connect_to(
         &mut self,
         at: &Target,

@@ -2,6 +2,8 @@
 //! A frame is a big-endian `u32` length and one postcard value. Responses come in request order,
 //! interleaved with `Changed`.
 
+use std::io;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -80,12 +82,12 @@ pub(crate) fn codec(bytes_max: usize) -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder().max_frame_length(bytes_max).new_codec()
 }
 
-pub(crate) fn encode<T: Serialize>(frame: &T) -> Result<Bytes, postcard::Error> {
-    postcard::to_stdvec(frame).map(Bytes::from)
+pub(crate) fn encode<T: Serialize>(frame: &T) -> io::Result<Bytes> {
+    postcard::to_vec(frame).map(Bytes::from).map_err(io::Error::other)
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
-    postcard::from_bytes(bytes)
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(bytes).map_err(io::Error::other)
 }
 
 impl From<Document> for WireDocument {

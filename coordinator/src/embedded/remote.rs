@@ -307,10 +307,10 @@ impl Link for RemoteLink {
 }
 
 async fn send(requests: &mut Requests, request: &Request) -> io::Result<()> {
-    let frame = frames::encode(request).map_err(io::Error::other)?;
+    let frame = frames::encode(request)?;
     requests.send(frame).await
 }
 
 fn parse(bytes: &[u8]) -> io::Result<Response> {
-    frames::decode(bytes).map_err(io::Error::other)
+    frames::decode(bytes)
 }

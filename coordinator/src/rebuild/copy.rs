@@ -7,11 +7,15 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::history::History;
+
+/// The bytes are not an encoded copy.
+pub type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
 
 /// The newest version of the stored copy and of the uploaded report. Version 2 appends the
 /// [`History`] to version 1, and is used only for a copy that has one.
@@ -157,8 +161,8 @@ impl TreeCopy {
     /// If `whole` has a type that postcard cannot encode.
     pub fn encode_in(&self, whole: &impl Serialize) -> (u8, Vec<u8>) {
         let encoded = match &self.history {
-            None => postcard::to_allocvec(whole).map(|bytes| (1, bytes)),
-            Some(history) => postcard::to_allocvec(&(whole, history)).map(|bytes| (2, bytes)),
+            None => postcard::to_vec(whole).map(|bytes| (1, bytes)),
+            Some(history) => postcard::to_vec(&(whole, history)).map(|bytes| (2, bytes)),
         };
         encoded.expect("maps, lists and numbers always encode")
     }
@@ -171,7 +175,7 @@ impl TreeCopy {
         format: u8,
         bytes: &[u8],
         copy_in: fn(&mut T) -> &mut TreeCopy,
-    ) -> postcard::Result<T> {
+    ) -> Result<T, DecodeError> {
         TreeCopy::take_in(format, bytes, copy_in).map(|(whole, _)| whole)
     }
 
@@ -180,7 +184,7 @@ impl TreeCopy {
         format: u8,
         bytes: &[u8],
         copy_in: fn(&mut T) -> &mut TreeCopy,
-    ) -> postcard::Result<(T, &[u8])> {
+    ) -> Result<(T, &[u8]), DecodeError> {
         let (mut whole, rest) = postcard::take_from_bytes(bytes)?;
         if format <= 1 {
             return Ok((whole, rest));

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::RebuildError;
-use super::copy::{COPY_FORMAT, TreeCopy};
+use super::copy::{COPY_FORMAT, DecodeError, TreeCopy};
 use crate::coordinator::{Conflict, Coordinator, Path, Version, Write, WriteError};
 use crate::paths;
 use crate::records::RecordError;
@@ -73,7 +73,7 @@ impl Report {
         let details = BTreeMap::from_iter(details);
         if !details.is_empty() {
             bytes.push(APPENDIX_VERSION);
-            bytes.extend(postcard::to_allocvec(&details).expect("ids and numbers always encode"));
+            bytes.extend(postcard::to_vec(&details).expect("ids and numbers always encode"));
         }
         bytes
     }
@@ -81,7 +81,7 @@ impl Report {
     pub(super) fn decode(bytes: &[u8]) -> Result<Report, RecordError> {
         let unreadable = |reason| RecordError { what: "broker's report", reason };
         let too_new = || unreadable("use the same version as the brokers".to_owned());
-        let malformed = |error: postcard::Error| unreadable(error.to_string());
+        let malformed = |error: DecodeError| unreadable(error.to_string());
         let [format @ 1..=COPY_FORMAT, rest @ ..] = bytes else { return Err(too_new()) };
         let (mut report, appendix) =
             TreeCopy::take_in(*format, rest, |report: &mut Report| &mut report.copy)

@@ -17,7 +17,7 @@ use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange, Queue
 use bellwether_protocol::names::QueueName;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -13,7 +13,7 @@ use anyhow::Result;
 use bellwether_client::admin::QueueId;
 use bellwether_client::{DeleteError, Outcome, QueueOptions};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

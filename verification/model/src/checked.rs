@@ -145,7 +145,7 @@ impl Checked {
             let mut without = steps.clone();
             without.remove(at);
             if let Some(trace) = self.replay(property, &without) {
-                steps.truncate(0);
+                steps.clear();
                 steps.extend(trace.into_iter().map(|(step, _)| step));
                 at = at.min(steps.len());
             }

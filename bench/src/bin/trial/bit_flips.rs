@@ -12,7 +12,7 @@ use bellwether_integration_tests::eventually::eventually;
 use bytes::Bytes;
 use clap::Args;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 /// Disables leader rebalancing, so that a leadership moves only when its leader resigns.

@@ -98,7 +98,7 @@ impl Feature {
             Feature::RetryDelays => QueueLimits { retries: Some(retries), ..none },
             _ => none,
         };
-        let exchange = Some(ExchangeName::new("nowhere")?).filter(|_| self == Feature::DeadLetters);
+        let exchange = (self == Feature::DeadLetters).then_some(ExchangeName::new("nowhere")?);
         let dead_letters = DeadLetters { exchange, routing_key: None };
         Ok(QueueOptions { limits, dead_letters, ..QueueOptions::default() })
     }

@@ -10,7 +10,7 @@ use std::fmt;
 use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::Credentials;
 use hmac::digest::CtOutput;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::Sha256;
 

@@ -76,7 +76,7 @@ impl Head {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("numbers, strings and lists of them always encode")
+    postcard::to_vec(value).expect("numbers, strings and lists of them always encode")
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ErrorBody> {

@@ -177,7 +177,7 @@ fn register(
         epochs: epochs.iter().map(|(epoch, start)| (epoch.0, start.0)).collect(),
         high_watermark: high_watermark.0,
     };
-    let head = postcard::to_allocvec(&head).expect("numbers and lists of them always encode");
+    let head = postcard::to_vec(&head).expect("numbers and lists of them always encode");
     let mut payload = BytesMut::with_capacity(4 + head.len() + state.len());
     payload.put_u32(head.len() as u32);
     payload.put_slice(&head);

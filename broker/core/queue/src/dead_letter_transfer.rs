@@ -148,7 +148,6 @@ impl Queue {
     }
 
     /// The targets that have a backlog, in order.
-    #[must_use]
     pub fn backlog_targets(&self) -> impl ExactSizeIterator<Item = QueueId> + '_ {
         self.state.dead_letters.backlogs().targets().map(|(target, _)| target)
     }

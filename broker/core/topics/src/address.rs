@@ -106,7 +106,7 @@ impl Content {
 type Prefix<'a> = (&'a str, Option<Address>, bool);
 
 fn wrap(prefix: &impl Serialize, body: &[u8]) -> (ExchangeName, Bytes) {
-    let mut wrapped = postcard::to_io(prefix, Vec::new()).expect("a vector takes any bytes");
+    let mut wrapped = postcard::to_vec(prefix).expect("a vector takes any bytes");
     wrapped.extend_from_slice(body);
     (ExchangeName::new(topic_log::QUEUE).expect("the name is valid"), wrapped.into())
 }

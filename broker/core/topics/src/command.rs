@@ -388,8 +388,9 @@ fn versioned(value: &impl Serialize) -> Vec<u8> {
     put(value, vec![VERSION])
 }
 
-pub(crate) fn put(value: &impl Serialize, out: Vec<u8>) -> Vec<u8> {
-    postcard::to_io(value, out).expect("every length is known, and a vector takes any bytes")
+pub(crate) fn put(value: &impl Serialize, mut out: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(value, &mut out).expect("every length is known");
+    out
 }
 
 fn after_version(bytes: &[u8]) -> Result<&[u8], LogError> {

@@ -93,7 +93,7 @@ impl Content {
     /// Its size inside a command.
     #[must_use]
     pub fn encoded_bytes(&self) -> usize {
-        postcard::experimental::serialized_size(self).expect("every length is known")
+        postcard::serialized_size(self).expect("every length is known")
     }
 
     /// Copies it out of the buffer that it arrived in.

@@ -60,7 +60,7 @@ impl Account {
         };
         let order = Ordering::Relaxed;
         if borrowed != self.borrowed
-            && self.budget.borrowed.fetch_update(order, order, change).is_err()
+            && self.budget.borrowed.try_update(order, order, change).is_err()
         {
             return false;
         }

@@ -37,7 +37,7 @@ pub(super) fn add_default_expiry(options: &mut QueueOptions) {
 
 /// Bellwether's own name, unless only a queue that was imported from RabbitMQ exists.
 pub(super) fn name([exchange, key, id]: [&str; 3], exists: impl Fn(&str) -> bool) -> String {
-    let digest = format!("{:x}", Sha256::digest([exchange, key, id].join("\0")));
+    let digest = hex::encode(Sha256::digest([exchange, key, id].join("\0")));
     let own = format!("{QUEUE_PREFIX}{digest:.32}");
     if exists(&own) {
         return own;

@@ -63,7 +63,7 @@ impl Provider for LoginService {
             .with("username", user)
             .with("vhost", context.vhost)
             .with("client_id", context.client_id)
-            .with("password", Some(password).filter(|_| !context.has_certificate));
+            .with("password", (!context.has_certificate).then_some(password));
         let tags = match self.client.ask(&question).await? {
             Verdict::Allow { tags } => tags,
             refusal @ (Verdict::Deny { .. } | Verdict::Forbidden(_) | Verdict::Rejected(_)) => {

@@ -11,7 +11,7 @@ use bellwether_coordinator::records::RecordError;
 use bellwether_coordinator::users::{LoginRecord, UserRecord};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{UserName, VirtualHost};
-use rand::Rng;
+use rand::RngExt;
 use sha2::{Digest, Sha256};
 
 use super::{Catalog, Shared};

@@ -160,7 +160,7 @@ fn slot(sequence: u64) -> usize {
 }
 
 fn encode(value: &impl serde::Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("maps, lists and numbers always encode")
+    postcard::to_vec(value).expect("maps, lists and numbers always encode")
 }
 
 pub(super) fn frame(seed: u32, payload: &[u8]) -> Vec<u8> {

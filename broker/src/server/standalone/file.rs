@@ -128,7 +128,7 @@ pub(super) fn encode<'a>(
     let edits: Vec<StoredEdit<'_>> = edits
         .map(|(path, state)| (&*path.0, state.map(|(version, bytes)| (version.0, &bytes[..]))))
         .collect();
-    postcard::to_allocvec(&edits).expect("lists and numbers always encode")
+    postcard::to_vec(&edits).expect("lists and numbers always encode")
 }
 
 pub(super) fn replay(mut body: &[u8]) -> io::Result<Documents> {

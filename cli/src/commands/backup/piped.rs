@@ -186,7 +186,7 @@ fn unpack(mut input: impl Read, dir: &Path, is_archive: bool) -> io::Result<Stri
     }
     // The writer would fail if the padding after an archive stayed unread.
     io::copy(&mut input, &mut io::sink())?;
-    Ok(format!("{:x}", digest.finalize()))
+    Ok(hex::encode(digest.finalize()))
 }
 
 /// Takes only regular files, without their directories. Returns their total size.
@@ -218,10 +218,15 @@ fn unpack_archive(input: &mut dyn Read, dir: &Path, digest: &mut Sha256) -> io::
 }
 
 fn store(input: &mut dyn Read, path: &Path, digest: &mut Sha256) -> io::Result<u64> {
-    let mut file = BufWriter::with_capacity(BUFFER_BYTES, File::create_new(path)?);
-    io::copy(input, &mut file)?;
-    file.flush()?;
-    io::copy(&mut File::open(path)?, digest)
+    let mut file = File::create_new(path)?;
+    let (mut buffer, mut total) = (Vec::new(), 0);
+    while input.take(BUFFER_BYTES as u64).read_to_end(&mut buffer)? > 0 {
+        file.write_all(&buffer)?;
+        digest.update(&buffer);
+        total += buffer.len() as u64;
+        buffer.clear();
+    }
+    Ok(total)
 }
 
 #[cfg(test)]

@@ -162,7 +162,7 @@ impl MigrateArgs {
     }
 
     fn mappings(&self) -> Vec<Mapping> {
-        let renamed = self.rename.chunks_exact(2).map(|pair| (&pair[0], &pair[1]));
+        let renamed = self.rename.as_chunks().0.iter().map(|[old, new]| (old, new));
         let is_renamed = |name: &QueueName| renamed.clone().any(|(old, _)| old == name);
         let kept = self.queues.iter().filter(|name| !is_renamed(name)).map(|name| (name, name));
         let pairs = kept.chain(renamed.clone());

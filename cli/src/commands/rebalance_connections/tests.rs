@@ -2,7 +2,7 @@
 
 use bellwether_client::stats::ShedOutcome;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

@@ -17,7 +17,7 @@ use bellwether_integration_tests::load::Load;
 use bellwether_integration_tests::recorder::Recorder;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio_util::sync::CancellationToken;
 
 use crate::command::{self, HealGuard};

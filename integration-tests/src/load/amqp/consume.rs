@@ -9,7 +9,7 @@ use anyhow::{Result, bail};
 use bellwether_amqp::{Method, ReplyCode};
 use bellwether_amqp10::condition;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::MissedTickBehavior;
 
 use super::Client;

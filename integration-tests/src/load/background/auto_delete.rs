@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bellwether_client::{DeleteError, Lifetime, QueryError, QueueOptions};
 use futures::{FutureExt, TryFutureExt};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 use bellwether_client::{Policy, PolicyName, PolicyOptions, QueueLimits, RetryDelays};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{RETRY_DELAY, Runner};
 use crate::checker::{ExpectedBacklog, QueueIndex};

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bellwether_client::Outcome as Answer;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::timeout;
 
 use super::Runner;

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use bellwether_client::{Message, ReadError, Receipt, StreamMessage, StreamPosition};
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::client::{Client, REPLY_TIMEOUT};

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use bellwether_client::{PartitionedStream, StreamOptions};
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

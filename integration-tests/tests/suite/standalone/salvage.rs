@@ -11,7 +11,7 @@ use bellwether_client::admin::BrokerAddress;
 use bellwether_client::{Client, ReadError, StreamOptions, StreamPosition};
 use futures::{StreamExt as _, TryFutureExt as _, stream};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 use super::*;

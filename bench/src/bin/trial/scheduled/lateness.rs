@@ -9,7 +9,7 @@ use bellwether_client::{Client, Consumer, Message, Receipt};
 use bellwether_integration_tests::cluster::Cluster;
 use hdrhistogram::Histogram;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 use tokio::sync::mpsc;
 

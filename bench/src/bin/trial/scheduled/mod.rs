@@ -12,7 +12,7 @@ use bellwether_integration_tests::cluster::Cluster;
 use bytes::Bytes;
 use clap::{Args, value_parser};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
 use super::phases::{self, BODY_BYTES, Limit, Rate};

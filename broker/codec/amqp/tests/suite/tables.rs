@@ -100,7 +100,7 @@ fn letters_of_the_specification_are_treated_as_in_rabbitmq() {
 
 #[test]
 fn nesting_is_limited_without_using_the_stack() {
-    for letter in [b'F', b'A'] {
+    for letter in *b"FA" {
         let deepest = nested(letter, TABLE_DEPTH_MAX - 1);
         let table = entries(&deepest).unwrap();
         assert_eq!(written(|out| table.encode_entries(out)), deepest);

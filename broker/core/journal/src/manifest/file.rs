@@ -162,7 +162,7 @@ fn replay(bytes: &[u8]) -> Option<(u64, Manifest)> {
 
 impl Record<'_> {
     fn encode(sequence: u64, kind: u32, content: &impl Serialize) -> Vec<u8> {
-        let payload = postcard::to_allocvec(content).expect("numbers and maps always encode");
+        let payload = postcard::to_vec(content).expect("numbers and maps always encode");
         let mut bytes = Vec::with_capacity(HEAD_BYTES + payload.len());
         bytes.extend_from_slice(&MAGIC);
         bytes.extend_from_slice(&[0; 4]);

@@ -57,12 +57,12 @@ pub fn read(file: &Arc<dyn DiskFile>, nonce: &Nonce, length: u64) -> Option<Vec<
     let whole = u32_at(&bytes, 8) == crc32c::crc32c(&bytes[12..]);
     let same = array_at::<16>(&bytes, 12) == *nonce;
     let as_long = u64::from_be_bytes(array_at(&bytes, 28)) == length;
-    let lines = bytes[HEAD_BYTES..].chunks_exact(LINE_BYTES);
-    let complete = lines.remainder().is_empty() && lines.len() == u32_at(&bytes, 36) as usize;
+    let (lines, rest) = bytes[HEAD_BYTES..].as_chunks();
+    let complete = rest.is_empty() && lines.len() == u32_at(&bytes, 36) as usize;
     if !(whole && same && as_long && complete) {
         return None;
     }
-    lines.map(decode_line).collect()
+    lines.iter().map(decode_line).collect()
 }
 
 /// Calls `each` for the entries at `positions`. The caller must verify them, because the checksum
@@ -90,7 +90,7 @@ pub fn read_part(
     for first in (low..lines).step_by(CHUNK_LINES as usize) {
         chunk.resize(CHUNK_LINES.min(lines - first) as usize * LINE_BYTES, 0);
         file.read_at(&mut chunk, at(first))?;
-        for entry in chunk.chunks_exact(LINE_BYTES).filter_map(decode_line) {
+        for entry in chunk.as_chunks().0.iter().filter_map(decode_line) {
             if entry.position >= positions.end {
                 return Ok(());
             }
@@ -100,6 +100,6 @@ pub fn read_part(
     Ok(())
 }
 
-fn decode_line(line: &[u8]) -> Option<ScannedEntry> {
+fn decode_line(line: &[u8; LINE_BYTES]) -> Option<ScannedEntry> {
     Some(ScannedEntry { header: EntryHeader::decode(line)?, position: u32_at(line, ENTRY_BYTES) })
 }

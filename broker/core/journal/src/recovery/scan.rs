@@ -171,7 +171,7 @@ pub fn directory(segment: &Bytes, header: &GroupHeader, from: u64) -> Option<Vec
         if crc32c::crc32c(copy) != header.directory_crc {
             return None;
         }
-        let entries = copy.chunks_exact(ENTRY_BYTES).map(EntryHeader::decode);
+        let entries = copy.as_chunks::<ENTRY_BYTES>().0.iter().map(|it| EntryHeader::decode(it));
         let entries: Vec<EntryHeader> = entries.collect::<Option<_>>()?;
         let payloads: u64 = entries.iter().map(|entry| u64::from(entry.length)).sum();
         (payloads == header.payload_bytes).then_some(entries)

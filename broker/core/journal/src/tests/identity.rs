@@ -89,7 +89,9 @@ fn with_record_kind(mut bytes: Vec<u8>, from: u8, to: u8) -> Vec<u8> {
     while let Some(group) = GroupHeader::decode(&bytes[position..], &nonce, position as u64) {
         let directory = position + GROUP_HEADER_BYTES;
         let entries: Vec<EntryHeader> = bytes[directory..][..group.directory_bytes() as usize]
-            .chunks_exact(ENTRY_BYTES)
+            .as_chunks::<ENTRY_BYTES>()
+            .0
+            .iter()
             .map(|line| EntryHeader::decode(line).unwrap())
             .map(|entry| EntryHeader {
                 record_kind: if entry.record_kind == from { to } else { entry.record_kind },

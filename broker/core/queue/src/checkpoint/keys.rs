@@ -51,7 +51,8 @@ pub(super) fn encode(table: Option<&KeyTable>, publishers: &Publishers, rest: &[
         publishers: publishers.map(|(name, id, end)| (name.0, id, end.0)).collect(),
         table: table.map(encode_table),
     };
-    let mut bytes = postcard::to_extend(&head, vec![VERSION_KEYS]).expect(WRITABLE);
+    let mut bytes = vec![VERSION_KEYS];
+    postcard::to_extend(&head, &mut bytes).expect(WRITABLE);
     bytes.reserve(head.table.map_or(0, |table| table.keys as usize * KEY_BYTES) + rest.len());
     let mut previous = Entry::new(MessageKey::NONE, Offset(0), 0, false);
     for entry in table.into_iter().flat_map(|table| table.iter()) {
@@ -61,7 +62,7 @@ pub(super) fn encode(table: Option<&KeyTable>, publishers: &Publishers, rest: &[
         if deltas == NEXT_IN_RECORD.0 {
             bytes.extend_from_slice(&NEXT_IN_RECORD.1);
         } else {
-            bytes = postcard::to_extend(&deltas, bytes).expect(WRITABLE);
+            postcard::to_extend(&deltas, &mut bytes).expect(WRITABLE);
         }
         previous = entry;
     }

@@ -147,7 +147,9 @@ fn prepend(bytes: &mut Vec<u8>, version: u8, section: &impl Serialize) {
 
 /// The byte `version`, followed by `value` in postcard.
 fn versioned(version: u8, value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, vec![version]).expect("writing to a Vec cannot fail")
+    let mut bytes = vec![version];
+    postcard::to_extend(value, &mut bytes).expect("writing to a Vec cannot fail");
+    bytes
 }
 
 fn encode_v1(state: &State) -> StateV1 {

@@ -13,7 +13,7 @@ use bellwether_queue::{Admission, Queue};
 use bellwether_shard::publish::RunLimit;
 use bellwether_shard::retry_floors::RetryFloors;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 

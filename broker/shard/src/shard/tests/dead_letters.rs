@@ -80,7 +80,7 @@ impl DeadLetterPort for Kept {
 
     fn submit(&self, letters: TransferRequest) -> bool {
         let less = |left: u64| left.checked_sub(1);
-        if self.refuses.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok() {
+        if self.refuses.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok() {
             return false;
         }
         self.letters.lock().push(letters);

@@ -6,7 +6,7 @@ use bellwether_protocol::peer::{AppendRun, Position, Subscription};
 use bytes::{Bytes, BytesMut};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::invalid_peer::{batch, epoch_start, messages};
 use super::*;

@@ -58,7 +58,7 @@ impl Gauge {
     /// Subtracts `n`, saturating at zero.
     pub fn subtract(&self, n: u64) {
         // The closure always returns `Some`, so the update cannot fail.
-        let _before = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |value| {
+        let _before = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |value| {
             Some(value.saturating_sub(n))
         });
     }

@@ -10,7 +10,7 @@ use bellwether_integration_tests::faults::{FaultKind, FileDamage, Injection};
 use bellwether_integration_tests::recorder::Impairment;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Injector;
 

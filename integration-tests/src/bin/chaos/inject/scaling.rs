@@ -9,7 +9,7 @@ use bellwether_integration_tests::driver::Driver;
 use bellwether_integration_tests::eventually::eventually;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Injector;
 use super::members::MOVED_WITHIN;
@@ -45,7 +45,7 @@ impl Injector {
         // Never retire the first broker, which is the one address that clients can rely on.
         let others = &self.cluster.brokers()[1..];
         let leaving: Vec<u32> =
-            others.choose_multiple(&mut random, STEP).map(|broker| broker.id()).collect();
+            others.sample(&mut random, STEP).map(|broker| broker.id()).collect();
         self.shrink(&leaving, Role::draw(&mut random), lasts).await?;
         if let Err(error) = self.fully_replicated().await {
             self.stuck("all", &format!("after brokers {leaving:?} retired: {error:#}"));

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, bail};
 use bellwether_amqp10::{DeliveryState, Map, Modified, Value};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::MissedTickBehavior;
 
 use super::{Consumer, SETTLE_INTERVAL};
@@ -116,7 +116,7 @@ impl Receiver<'_> {
     }
 }
 
-fn requeue(random: &mut impl Rng) -> DeliveryState {
+fn requeue(random: &mut impl RngExt) -> DeliveryState {
     if random.random_bool(0.5) {
         return DeliveryState::Released;
     }

@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use bellwether_client::{Message, Receipt};
 use bellwether_protocol::delayed_exchange::{DELAY_HEADER, DELAY_QUEUE_PREFIX};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -12,7 +12,7 @@ use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::eventually::eventually;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use tokio::task::JoinSet;
 
