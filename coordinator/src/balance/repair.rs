@@ -124,7 +124,14 @@ fn move_drained_leaders(round: &mut Round<'_>) {
     for index in 0..round.layout.queues.len() {
         let Layout { brokers, queues, .. } = &round.layout;
         let Some((first, others)) = queues[index].replicas.split_first() else { continue };
-        match brokers[*first].availability {
+        // A leader hands over only to the preferred one, and cannot while that is offline.
+        let stand_in =
+            queues[index].view.state.leader.and_then(|it| round.layout.index_of(it.broker));
+        let leader = match brokers[*first].availability {
+            BrokerAvailability::Offline => stand_in.unwrap_or(*first),
+            _ => *first,
+        };
+        match brokers[leader].availability {
             BrokerAvailability::Active | BrokerAvailability::Offline => continue,
             BrokerAvailability::FollowerOnly | BrokerAvailability::Leaving => {}
         }

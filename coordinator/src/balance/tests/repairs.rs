@@ -1,7 +1,7 @@
 //! Repairs, dead moves, racks, drains and pins.
 
 use super::world::{World, reasons};
-use super::{GB, MB, ids};
+use super::{GB, MB, ids, placed_on};
 use crate::balance::{BrokerAvailability, Memory, Obstacle, Reason, Scope};
 
 #[test]
@@ -193,6 +193,19 @@ fn leaderships_leave_a_drained_broker_and_return_after_the_drain() {
     world.brokers[0].availability = BrokerAvailability::Active;
     world.round();
     assert_eq!(world.leaders(), [4; 3]);
+}
+
+#[test]
+fn drained_broker_hands_over_what_it_leads_for_an_offline_one() {
+    let mut world = World::new("...");
+    world.add_queue(&[0, 1, 2], GB);
+    world.kill(0);
+    world.queues[0].state.leader = placed_on(&[1]).leader;
+    assert_eq!(world.round(), []);
+    world.brokers[1].availability = BrokerAvailability::FollowerOnly;
+    assert_eq!(reasons(&world.round()), [Reason::Drain]);
+    assert_eq!(world.queues[0].state.replicas, ids(&[2, 0, 1]));
+    assert_eq!(world.run(60), []);
 }
 
 #[test]
