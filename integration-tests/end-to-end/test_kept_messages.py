@@ -285,8 +285,7 @@ class DelayedMessages(KeptTest):
         self.wait_for_kept("amq.bellwether.delayed.later", delayed=1)
         self.declare("reminders", "later")
         [(_, properties, body)] = self.receive("reminders", 1)
-        # pika reads a signed 64-bit header as unsigned.
-        self.assertEqual((properties.headers, body), ({"x-delay": -10 % 2**64}, "amqp"))
+        self.assertEqual((properties.headers, body), ({"x-delay": -10}, "amqp"))
 
     def test_a_native_mandatory_message_is_kept_too(self):
         self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})

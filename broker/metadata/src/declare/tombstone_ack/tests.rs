@@ -564,10 +564,15 @@ async fn hundreds_of_tombstones_are_acknowledged_in_batches_by_all_brokers_concu
     tokio::time::timeout(TEST_TIMEOUT * 3, all_gone)
         .await
         .expect("all tombstones are removed in time");
-    assert!(
-        one.declarations.state.tombstones.told.lock().oldest().is_none(),
-        "no state of the deleted queues may remain"
-    );
+    // The other broker's acknowledgements are reported too, and dropped when their turn comes.
+    let forgotten = async {
+        while one.declarations.state.tombstones.told.lock().oldest().is_some() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, forgotten)
+        .await
+        .expect("no state of the deleted queues may remain");
 }
 
 #[tokio::test]
