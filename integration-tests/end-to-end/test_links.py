@@ -65,6 +65,22 @@ class Links(QueueTest):
         self.expect(204, self.http.delete("/api/users/ann"))
         eventually("it says why", lambda: "no user" in self.link("ann", "down")["reason"])
 
+    def test_every_broker_lists_a_change_as_soon_as_it_is_answered(self) -> None:
+        def targets() -> list[list[str]]:
+            brokers = self.cluster.brokers
+            listings = (self.expect(200, it.http.get("/api/shovels")) for it in brokers)
+            return [[it["dest_queue"] for it in rows if it["name"] == "new"] for rows in listings]
+
+        path = "/api/parameters/shovel/%2F/new"
+        self.addCleanup(self.http.delete, path)
+        value = {"src-uri": "amqp://", "src-queue": "new", "dest-uri": "amqp://"}
+        for status, target in ((201, "new.first"), (204, "new.second")):
+            self.expect(status, self.http.put(path, {"value": value | {"dest-queue": target}}))
+            self.assertEqual(targets(), [[target]] * 3)
+            self.link("new")
+        self.expect(204, self.http.delete(path))
+        self.assertEqual(targets(), [[]] * 3)
+
     def test_only_an_administrator_sees_a_password(self) -> None:
         self.expect(201, self.put("secret", uri=self.remote()))
         self.link("secret")

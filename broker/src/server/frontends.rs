@@ -47,7 +47,7 @@ pub(super) fn start(
     let providers = process.config.providers.clone();
     providers.save_keys_in(&process.config.data);
     process.spawn_until_stop(providers.keep_keys_fresh());
-    let links = Arc::new(Supervisor::default());
+    let links = Arc::new(Supervisor::new(cluster.catalog()));
     let statistics = start_statistics(process, cluster, links.clone());
     let sessions = start_sessions(process, cluster, &statistics);
     let topics = Topics::start(sessions.clone(), stop.clone());

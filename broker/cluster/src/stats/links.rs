@@ -17,10 +17,11 @@ const PAGE_LINKS: usize = 256;
 
 /// This broker's knowledge of the links.
 pub trait LinkDirectory: Send + Sync {
-    /// All links of the cluster in a stable order, with their brokers and without activity.
+    /// All links that the catalog defines now, in a stable order, with their brokers and without
+    /// activity.
     fn planned(&self) -> Vec<LinkStats>;
 
-    /// Those of these links that this broker runs.
+    /// Those of these links that this broker runs as they are defined now.
     fn report(&self, ids: &[String]) -> Vec<LinkStats>;
 }
 

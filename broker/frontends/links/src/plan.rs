@@ -79,6 +79,11 @@ impl Plan {
         plan
     }
 
+    /// Whether the plan has this link, with the same definition and broker.
+    pub fn contains(&self, link: &Planned) -> bool {
+        self.links.get(&link.row.id) == Some(link)
+    }
+
     /// How to remove what `old` has created at its source, if at all. Its messages stay, because a
     /// link also ends when an unrelated policy displaces its own, and may be defined again.
     pub fn clean_up_after(&self, old: &Planned) -> Option<Backlog> {

@@ -28,12 +28,17 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// After a scan of the catalog, the next one waits this many times as long as it took.
 const SCAN_PAUSE_FACTOR: u32 = 20;
 
-#[derive(Default)]
-pub struct Supervisor(Mutex<State>);
+pub struct Supervisor {
+    catalog: Catalog,
+    state: Mutex<State>,
+}
 
 #[derive(Default)]
 struct State {
+    planner: Planner,
     plan: Plan,
+    /// The runners have yet to follow `plan`.
+    is_plan_new: bool,
     /// By id. A link restarts only once its earlier runner has ended.
     runners: BTreeMap<String, Runner>,
     is_closed: bool,
@@ -57,6 +62,10 @@ struct CatalogSummary {
 }
 
 impl Supervisor {
+    pub fn new(catalog: Catalog) -> Supervisor {
+        Supervisor { catalog, state: Mutex::default() }
+    }
+
     /// Never returns.
     #[inline(never)]
     pub fn run(self: Arc<Self>, context: Context) -> BoxFuture<'static, ()> {
@@ -65,14 +74,12 @@ impl Supervisor {
 
     async fn keep_reconciling(self: Arc<Self>, context: Context) {
         let context = Arc::new(context);
-        let catalog = context.declarations.catalog();
-        let mut changes = catalog.changes();
-        let mut planner = Planner::default();
+        let mut changes = self.catalog.changes();
+        let mut source_changes = self.catalog.links().source_changes();
         let mut sampled_at = Instant::now();
         loop {
             let began = Instant::now();
-            let plan = planner.new_plan(catalog);
-            self.state().reconcile(plan, &context);
+            self.replanned().reconcile(&context);
             if sampled_at.elapsed() >= SAMPLE_INTERVAL {
                 sampled_at = began;
                 let samples = self.state().runners.values_mut().map(Runner::sample).collect();
@@ -84,6 +91,7 @@ impl Supervisor {
             if !runs_links {
                 tokio::select! {
                     Ok(()) = changes.changed() => {}
+                    Ok(()) = source_changes.changed() => {}
                     () = beat::sleep(SAMPLE_INTERVAL) => {}
                 }
             }
@@ -113,8 +121,19 @@ impl Supervisor {
         }
     }
 
+    /// The state, with a plan of all that the catalog has now. A change of links is answered once
+    /// every broker's catalog has it, so a listing from this plan is never behind such an answer.
+    fn replanned(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state();
+        if let Some(plan) = state.planner.new_plan(&self.catalog) {
+            state.plan = plan;
+            state.is_plan_new = true;
+        }
+        state
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
+        self.state.lock()
     }
 }
 
@@ -142,17 +161,15 @@ impl Planner {
 }
 
 impl State {
-    fn reconcile(&mut self, new_plan: Option<Plan>, context: &Arc<Context>) {
+    fn reconcile(&mut self, context: &Arc<Context>) {
         let before = self.runners.len();
         self.runners.retain(|_, runner| !runner.has_ended());
-        match new_plan {
-            Some(plan) => self.plan = plan,
-            None if self.runners.len() == before => return,
-            None => {}
+        let is_plan_new = std::mem::take(&mut self.is_plan_new);
+        if !is_plan_new && self.runners.len() == before {
+            return;
         }
-        for (id, runner) in &self.runners {
-            let is_outdated = self.plan.links.get(id) != Some(runner.planned());
-            if runner.is_stopping() || is_outdated {
+        for runner in self.runners.values() {
+            if runner.is_stopping() || !self.plan.contains(runner.planned()) {
                 runner.stop(self.plan.clean_up_after(runner.planned()));
             }
         }
@@ -170,14 +187,17 @@ impl LinkDirectory for Supervisor {
         fn order(link: &LinkStats) -> impl Ord {
             (&link.virtual_host, link.kind, &link.name, link.target.resource())
         }
-        let mut rows = Vec::from_iter(self.state().plan.links.values().map(|it| it.row.clone()));
+        let mut rows =
+            Vec::from_iter(self.replanned().plan.links.values().map(|it| it.row.clone()));
         rows.sort_by(|one, two| order(one).cmp(&order(two)));
         rows
     }
 
     fn report(&self, ids: &[String]) -> Vec<LinkStats> {
-        let mut state = self.state();
-        let asked = state.runners.iter_mut().filter(|(id, _)| ids.contains(id));
-        asked.map(|(_, runner)| runner.sample()).collect()
+        let State { plan, runners, .. } = &mut *self.replanned();
+        let asked = runners.iter_mut().filter(|(id, _)| ids.contains(id));
+        // The runner of a replaced definition would report that definition until it has ended.
+        let current = asked.filter(|(_, runner)| plan.contains(runner.planned()));
+        current.map(|(_, runner)| runner.sample()).collect()
     }
 }

@@ -174,4 +174,6 @@ pub(super) fn publish(shared: &Shared, changes: &Changes) {
     if changes.routing || changes.leaders || changes.brokers {
         shared.notify_changed();
     }
+    let updates = shared.tree().lasting_updates;
+    shared.lasting_updates.send_if_modified(|sent| std::mem::replace(sent, updates) != updates);
 }

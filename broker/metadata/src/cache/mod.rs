@@ -107,6 +107,8 @@ struct Shared {
     shards: Arc<dyn ShardPort>,
     peers: Arc<dyn PeerPort>,
     changed: watch::Sender<u64>,
+    /// A copy of the tree's counter, which also covers parameters and policies.
+    lasting_updates: watch::Sender<u64>,
     rereads: Mutex<HashSet<QueueId>>,
     reread: Notify,
     commands: mpsc::Sender<Command>,
@@ -166,6 +168,7 @@ impl Catalog {
             shards,
             peers,
             changed,
+            lasting_updates: watch::Sender::new(0),
             rereads: Mutex::new(HashSet::new()),
             reread: Notify::new(),
             commands,
@@ -289,6 +292,10 @@ impl Catalog {
 impl Catalog {
     pub(super) fn tree(&self) -> RwLockReadGuard<'_, Tree> {
         self.shared.tree()
+    }
+
+    pub(super) fn lasting_updates(&self) -> watch::Receiver<u64> {
+        self.shared.lasting_updates.subscribe()
     }
 
     pub(super) fn buckets(&self) -> MutexGuard<'_, KnownBuckets> {

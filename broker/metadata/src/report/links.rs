@@ -10,6 +10,7 @@ use bellwether_protocol::client::stats::LinkKind;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::{PolicyName, VirtualHost};
 use bellwether_shard::names::QueueKind;
+use tokio::sync::watch;
 
 use crate::cache::Catalog;
 use crate::cache::tree::Tree;
@@ -47,6 +48,11 @@ impl<'a> LinkDefinitions<'a> {
     /// Changes whenever [`LinkDefinitions::sources`] may have.
     pub fn sources_version(&self) -> u64 {
         self.catalog.tree().lasting_updates
+    }
+
+    /// Wakes its holder when [`LinkDefinitions::sources_version`] changes.
+    pub fn source_changes(&self) -> watch::Receiver<u64> {
+        self.catalog.lasting_updates()
     }
 
     /// Scans the queues and exchanges of the virtual hosts that have a federation policy.

@@ -1,19 +1,12 @@
 //! `--all-stopped`: starts or deletes the links that a restore has left stopped.
 
-use std::time::Duration;
-
 use bellwether_client::{Client, ClientBuilder};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use super::warn_of_policies;
 use crate::commands::ClientArgs;
-use crate::commands::table::{print_json, print_line, print_warning};
+use crate::commands::table::{print_json, print_line};
 use crate::outcome::Failure;
-
-/// How long a broker may take to list a change of its links.
-const LISTING_LAG_MAX: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy)]
 pub(super) enum Action {
@@ -53,23 +46,9 @@ pub(super) async fn run(
             );
         }
     }
-    await_listing(client).await?;
     match args.json {
         true => print_json(&rows.into()),
         false if rows.is_empty() => print_line("no link is stopped"),
         false => Ok(()),
     }
-}
-
-/// Waits for the listing, which a `cluster status --check` after this command reads.
-async fn await_listing(client: &Client) -> Result<(), Failure> {
-    let deadline = Instant::now() + LISTING_LAG_MAX;
-    while client.links(None).await?.iter().any(|link| link.is_stopped) {
-        if Instant::now() >= deadline {
-            print_warning("some links are still stopped; see `bellwether link list --all-vhosts`");
-            break;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
 }
