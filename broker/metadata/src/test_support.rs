@@ -153,8 +153,27 @@ impl PeerPort for RecordingPeers {
 /// A coordinator that applies writes immediately but delays the response.
 #[derive(Debug)]
 pub struct DelayedCoordinator {
-    pub inner: Arc<dyn Coordinator>,
-    pub after: Duration,
+    inner: Arc<dyn Coordinator>,
+    after: Duration,
+    delays_reads: bool,
+}
+
+impl DelayedCoordinator {
+    /// Delays only writes.
+    pub fn new(inner: Arc<dyn Coordinator>, after: Duration) -> DelayedCoordinator {
+        DelayedCoordinator { inner, after, delays_reads: false }
+    }
+
+    /// Delays reads and syncs too.
+    pub fn distant(inner: Arc<dyn Coordinator>, round_trip: Duration) -> DelayedCoordinator {
+        DelayedCoordinator { inner, after: round_trip, delays_reads: true }
+    }
+
+    async fn delay_read(&self) {
+        if self.delays_reads {
+            tokio::time::sleep(self.after).await;
+        }
+    }
 }
 
 #[async_trait]
@@ -164,18 +183,22 @@ impl Coordinator for DelayedCoordinator {
     }
 
     async fn read(&self, path: &Path) -> Result<Option<Document>, ReadError> {
+        self.delay_read().await;
         self.inner.read(path).await
     }
 
     async fn read_many(&self, paths: &[Path]) -> Result<Vec<Option<Document>>, ReadError> {
+        self.delay_read().await;
         self.inner.read_many(paths).await
     }
 
     async fn children(&self, path: &Path) -> Result<Vec<String>, ReadError> {
+        self.delay_read().await;
         self.inner.children(path).await
     }
 
     async fn sync(&self) -> Result<(), ReadError> {
+        self.delay_read().await;
         self.inner.sync().await
     }
 

@@ -110,10 +110,10 @@ async fn replicas_are_spread_evenly_over_the_live_brokers() {
 #[tokio::test]
 async fn broker_change_is_reported_as_done_when_its_reply_arrives_just_before_the_deadline() {
     let world = TestBroker::new().await;
-    let coordinator = Arc::new(DelayedCoordinator {
-        inner: Arc::clone(&world.session),
-        after: super::cache::refresh::REQUEST_TIMEOUT,
-    });
+    let coordinator = Arc::new(DelayedCoordinator::new(
+        Arc::clone(&world.session),
+        super::cache::refresh::REQUEST_TIMEOUT,
+    ));
     world.incarnations.send_replace(Some(IncarnationSession {
         id: world.me,
         coordinator,

@@ -39,6 +39,7 @@ mod ephemeral;
 mod exchange_pages;
 mod exchanges;
 mod explain;
+mod full_read;
 mod large_writes;
 mod leftovers;
 mod lifetimes;

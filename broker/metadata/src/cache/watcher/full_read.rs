@@ -1,6 +1,6 @@
 //! The full read: loads the coordinator's whole tree when a session starts or events were lost.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -10,11 +10,20 @@ use futures::future::try_join_all;
 use tracing::debug;
 
 use super::{Events, READS_MAX, Watcher};
-use crate::cache::Shared;
 use crate::cache::tree::existence_path;
 
-/// Child lists per pipelined read.
-const LISTS_MAX: usize = 64;
+/// Child lists per pipelined read: all buckets of one directory.
+const LISTS_MAX: usize = paths::BUCKETS;
+
+/// What the children of a directory are.
+#[derive(Clone, Copy)]
+enum Holds {
+    Documents,
+    /// Hash buckets, which hold documents.
+    Buckets,
+    /// Virtual hosts, which hold buckets.
+    Hosts,
+}
 
 impl Watcher {
     /// Syncs and reads the whole tree. Changes that arrive meanwhile are handled between chunks.
@@ -32,16 +41,15 @@ impl Watcher {
         let first = vec![paths::cluster(), paths::settings()];
         self.read_listed(session, events, first, &mut listed).await?;
         // Virtual hosts and policies first, because the definitions sent to the shards include them.
-        for dir in [
-            paths::virtual_hosts(),
-            paths::virtual_host_deletions(),
-            paths::all_policies(),
-            paths::all_parameters(),
-        ] {
-            let hosts = session.children(&dir).await?.iter().map(|host| dir.child(host)).collect();
-            self.read_listed(session, events, hosts, &mut listed).await?;
-        }
-        let queues = grandchildren(&self.shared, session, paths::queues()).await?;
+        let directories = [
+            (paths::virtual_hosts(), Holds::Documents),
+            (paths::virtual_host_deletions(), Holds::Documents),
+            (paths::all_policies(), Holds::Documents),
+            (paths::all_parameters(), Holds::Documents),
+        ];
+        let of_hosts = self.list(session, events, &directories).await?;
+        self.read_listed(session, events, of_hosts, &mut listed).await?;
+        let queues = self.list(session, events, &[(paths::queues(), Holds::Buckets)]).await?;
         // Local queues first, because they may need an election.
         let (here, elsewhere): (Vec<&Path>, Vec<&Path>) =
             queues.iter().partition(|path| match paths::parse(path) {
@@ -54,26 +62,19 @@ impl Watcher {
             .flat_map(|path| [path.clone(), path.child("state")])
             .collect();
         self.read_listed(session, events, states, &mut listed).await?;
-        for dir in [paths::exchanges(), paths::names()] {
-            for host in session.children(&dir).await? {
-                let named = grandchildren(&self.shared, session, dir.child(&host)).await?;
-                self.read_listed(session, events, named, &mut listed).await?;
-            }
-        }
-        let bindings = grandchildren(&self.shared, session, paths::all_bindings()).await?;
-        self.read_listed(session, events, bindings, &mut listed).await?;
-        let tombstones = grandchildren(&self.shared, session, paths::all_deleted()).await?;
-        self.read_listed(session, events, tombstones, &mut listed).await?;
-        for dir in [paths::all_drained(), paths::all_stores()] {
-            let of_brokers = session.children(&dir).await?;
-            let of_brokers = of_brokers.iter().map(|id| dir.child(id)).collect();
-            self.read_listed(session, events, of_brokers, &mut listed).await?;
-        }
-        let dir = paths::users();
-        let users = session.children(&dir).await?.iter().map(|user| dir.child(user)).collect();
-        self.read_listed(session, events, users, &mut listed).await?;
-        let singles = vec![paths::controller(), paths::login()];
-        self.read_listed(session, events, singles, &mut listed).await?;
+        // Listed after the queues, so that a queue that was deleted meanwhile has its tombstone.
+        let directories = [
+            (paths::exchanges(), Holds::Hosts),
+            (paths::names(), Holds::Hosts),
+            (paths::all_bindings(), Holds::Buckets),
+            (paths::all_deleted(), Holds::Buckets),
+            (paths::all_drained(), Holds::Documents),
+            (paths::all_stores(), Holds::Documents),
+            (paths::users(), Holds::Documents),
+        ];
+        let mut others = self.list(session, events, &directories).await?;
+        others.extend([paths::controller(), paths::login()]);
+        self.read_listed(session, events, others, &mut listed).await?;
         self.read_brokers(session).await?;
         listed.extend(
             self.shared.tree().brokers.keys().map(|incarnation| paths::live_broker(*incarnation)),
@@ -88,6 +89,40 @@ impl Watcher {
         Ok(())
     }
 
+    /// The documents in `directories`, in their order. Directories are listed side by side, because
+    /// a broker that wakes must catch up within its hold (G29), also if the coordinator is distant.
+    async fn list(
+        &mut self,
+        session: &Arc<dyn Coordinator>,
+        events: &mut Events,
+        directories: &[(Path, Holds)],
+    ) -> Result<Vec<Path>, ReadError> {
+        let mut documents = vec![Vec::new(); directories.len()];
+        let mut unlisted = VecDeque::from_iter(directories.iter().cloned().enumerate());
+        while !unlisted.is_empty() {
+            let round = Vec::from_iter(unlisted.drain(..unlisted.len().min(LISTS_MAX)));
+            let lists = try_join_all(round.iter().map(|(_, (dir, _))| session.children(dir)));
+            let lists = lists.await?;
+            let is_full_round = round.len() == LISTS_MAX;
+            for ((root, (dir, holds)), names) in round.into_iter().zip(lists) {
+                for child in names.iter().map(|name| dir.child(name)) {
+                    match holds {
+                        Holds::Documents => documents[root].push(child),
+                        Holds::Buckets => {
+                            self.shared.buckets.lock().insert(&child);
+                            unlisted.push_back((root, (child, Holds::Documents)));
+                        }
+                        Holds::Hosts => unlisted.push_back((root, (child, Holds::Buckets))),
+                    }
+                }
+            }
+            if is_full_round {
+                self.serve_declarations(session, events).await?;
+            }
+        }
+        Ok(documents.into_iter().flatten().collect())
+    }
+
     async fn read_listed(
         &mut self,
         session: &Arc<dyn Coordinator>,
@@ -97,14 +132,23 @@ impl Watcher {
     ) -> Result<(), ReadError> {
         for piece in paths.chunks(READS_MAX) {
             self.read(session, piece, true).await?;
-            // A declaration waits for these paths, and must not wait for the whole tree.
-            let refreshed = self.read_urgent(session, events).await?;
-            for reply in self.waiting.drain(..refreshed) {
-                // The requester may have timed out.
-                let _gone = reply.send(());
-            }
+            self.serve_declarations(session, events).await?;
         }
         listed.extend(paths);
+        Ok(())
+    }
+
+    /// Reads the changed paths. A declaration waits for those, and must not wait for the whole tree.
+    async fn serve_declarations(
+        &mut self,
+        session: &Arc<dyn Coordinator>,
+        events: &mut Events,
+    ) -> Result<(), ReadError> {
+        let refreshed = self.read_urgent(session, events).await?;
+        for reply in self.waiting.drain(..refreshed) {
+            // The requester may have timed out.
+            let _gone = reply.send(());
+        }
         Ok(())
     }
 
@@ -122,25 +166,4 @@ impl Watcher {
         unlisted.extend(local.filter(|path| !listed.contains(path) && !known.contains(path)));
         self.read_listed(session, events, unlisted, &mut HashSet::new()).await
     }
-}
-
-/// The documents two levels below a directory whose children are hash buckets. Records the buckets.
-async fn grandchildren(
-    shared: &Shared,
-    session: &Arc<dyn Coordinator>,
-    dir: Path,
-) -> Result<Vec<Path>, ReadError> {
-    let buckets: Vec<Path> =
-        session.children(&dir).await?.iter().map(|bucket| dir.child(bucket)).collect();
-    for bucket in &buckets {
-        shared.buckets.lock().insert(bucket);
-    }
-    let mut found = Vec::new();
-    for buckets in buckets.chunks(LISTS_MAX) {
-        let lists = try_join_all(buckets.iter().map(|bucket| session.children(bucket))).await?;
-        for (bucket, children) in buckets.iter().zip(lists) {
-            found.extend(children.iter().map(|child| bucket.child(child)));
-        }
-    }
-    Ok(found)
 }
