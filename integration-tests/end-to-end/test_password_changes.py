@@ -122,6 +122,18 @@ class PasswordChanges(unittest.TestCase):
         file.write_text(NEW)
         self.deliver("scram", "second")
 
+    def test_the_list_of_users_shows_an_old_password_while_it_works(self):
+        def ends():
+            users = json.loads(self.server.cli("user", "list", "--json"))
+            return {it["user"]: it["old_password_until_ms"] is not None for it in users}
+
+        self.passwd(NEW, "--keep-old=1h")
+        self.assertIn("old password of user app works", self.server.cli("user", "list"))
+        self.assertEqual(ends(), {"admin": False, "app": True})
+        self.passwd("a third password")
+        self.assertNotIn("old password", self.server.cli("user", "list"))
+        self.assertEqual(ends(), {"admin": False, "app": False})
+
     def test_a_change_without_the_flag_ends_both_passwords(self):
         self.passwd(NEW, "--keep-old=1h")
         connections = [self.amqp(OLD), self.amqp(NEW)]

@@ -98,6 +98,7 @@ impl UserRecord {
         account.has_password = self.secret != Secret::default();
         account.secret = secret.then(|| self.secret.clone());
         account.old_password = self.old_password.clone().filter(|_| secret);
+        account.old_password_until_ms = self.old_password.as_ref().map(|old| old.until_ms);
         account
     }
 }

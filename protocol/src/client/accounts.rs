@@ -75,6 +75,9 @@ pub struct Account {
     /// The SCRAM salt, which every login challenge discloses. Only the answer about one named
     /// account has it.
     pub salt: Option<Bytes>,
+    /// When the previous password stops being valid, in milliseconds since the Unix epoch. Unlike
+    /// `old_password`, it is also reported without the verifiers.
+    pub old_password_until_ms: Option<u64>,
 }
 
 impl Account {
@@ -93,6 +96,7 @@ impl Account {
             limits: Vec::new(),
             old_password: None,
             salt: None,
+            old_password_until_ms: None,
         }
     }
 
@@ -321,7 +325,8 @@ pub enum PutOutcome {
 }
 
 wire_struct!(Account {
-    user, tags, loopback_only, grants, has_password, secret; topics, limits, old_password, salt
+    user, tags, loopback_only, grants, has_password, secret;
+    topics, limits, old_password, salt, old_password_until_ms
 });
 wire_struct!(AccountUpdate {
     user, secret, tags, loopback_only, force, must_exist;

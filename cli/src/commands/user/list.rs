@@ -1,9 +1,11 @@
 //! `user list`: prints the accounts.
 
+use std::time::{Duration, SystemTime};
+
 use bellwether_client::admin::{Account, Permissions};
 use serde_json::{Value, json};
 
-use crate::commands::table::{listed, print_json, print_table, table};
+use crate::commands::table::{listed, print_json, print_line, print_table, table};
 use crate::outcome::Failure;
 
 pub fn print(accounts: &[Account], json: bool) -> Result<(), Failure> {
@@ -27,7 +29,21 @@ pub fn print(accounts: &[Account], json: bool) -> Result<(), Failure> {
             rows.add_row([user.as_str(), &tags, host, &configure, &write, &read]);
         }
     }
-    print_table(&rows)
+    print_table(&rows)?;
+    for account in accounts {
+        if let Some(left) = old_password_time_left(account) {
+            let (user, left) = (&account.user, humantime::format_duration(left));
+            print_line(&format!("the old password of user {user} works for another {left}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// In whole seconds, by this machine's clock.
+fn old_password_time_left(account: &Account) -> Option<Duration> {
+    let until = Duration::from_millis(account.old_password_until_ms?);
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Some(Duration::from_secs(until.checked_sub(now)?.as_secs()))
 }
 
 fn account_json(account: &Account) -> Value {
@@ -43,5 +59,6 @@ fn account_json(account: &Account) -> Value {
     json!({
         "user": account.user.as_str(), "tags": account.tags, "permissions": grants.collect::<Value>(),
         "loopback_only": account.loopback_only, "has_password": account.has_password,
+        "old_password_until_ms": account.old_password_until_ms,
     })
 }

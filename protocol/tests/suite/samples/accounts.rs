@@ -84,9 +84,12 @@ pub fn responses() -> Vec<(&'static str, Response)> {
     account.grants = vec![grant()];
     account.has_password = true;
     account.secret = Some(secret());
+    let mut rotated = Account::new(name("ann"));
+    rotated.old_password_until_ms = Some(9);
     let host = VirtualHostSummary::new(name("v"), options());
     let responses = [
         ("Accounts", AccountResponse::Accounts(vec![account])),
+        ("AccountsWithOldPassword", AccountResponse::Accounts(vec![rotated])),
         ("PutOutcome", AccountResponse::Outcome(PutOutcome::Updated)),
         ("VirtualHosts", AccountResponse::VirtualHosts(vec![host])),
         ("TokenRenewed", AccountResponse::TokenRenewed { valid_ms: 9 }),
