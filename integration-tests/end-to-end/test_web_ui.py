@@ -173,6 +173,23 @@ class WebUi(BrowserTest, QueueTest):
         self.browser.submit()
         self.expect(404, self.http.get(path))
 
+    def test_the_delete_dialog_names_results_without_a_target_and_deletes_them(self):
+        self.declare("source")
+        self.declare("target", max_length=1, overflow="reject-publish")
+        self.publish("source", "job")
+        forward = "--exec=seq 3", "--to-queue=target"
+        self.cluster.cli("consume", "source", "--count=1", *forward)
+        path = "/api/queues/%2F/source"
+        eventually("two results wait", lambda: self.http.get(path).json.get("step_messages") == 2)
+        self.expect(204, self.http.delete("/api/queues/%2F/target"))
+        eventually("they have no target", lambda: self.http.get(path).json["messages_dlx"] == 2)
+        self.log_in()
+        self.visit("queues", "/", "source")
+        self.browser.click("Delete")
+        self.browser.see("dialog .notice", "also deletes 2 messages")
+        self.browser.submit()
+        self.expect(404, self.http.get(path))
+
     def test_bind_a_queue_and_see_where_a_key_goes(self):
         self.declare("audit")
         self.log_in()

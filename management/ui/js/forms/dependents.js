@@ -2,7 +2,7 @@
 
 import { name } from "../components/text.js";
 import { api, get, send } from "../core/api.js";
-import { count } from "../core/format.js";
+import { count, counted } from "../core/format.js";
 
 /**
  * @import { Child } from "../core/dom.js"
@@ -25,7 +25,25 @@ export async function queueWarnings(queues) {
     const own = queues.filter((queue) => queue.vhost === vhost);
     return [deadLetterWarnings(vhost, own), partitionWarnings(vhost, own)];
   });
-  return (await Promise.all(lookups)).flat();
+  return [...transferWarnings(queues), ...(await Promise.all(lookups)).flat()];
+}
+
+/**
+ * Messages that wait for another queue are in no queue's length, and are deleted with their source.
+ * @param {Queue[]} queues
+ * @returns {Child[]}
+ */
+function transferWarnings(queues) {
+  const sources = queues.filter((queue) => queue.messages_dlx);
+  if (sources.length === 0) return [];
+  const waiting = sources.reduce((sum, queue) => sum + (queue.messages_dlx ?? 0), 0);
+  return [
+    [
+      `This also deletes ${counted(waiting, "message")} that `,
+      listed(sources.map((queue) => name(queue.name))),
+      " could not pass on yet: dead letters, or results of pipeline steps whose target was deleted.",
+    ],
+  ];
 }
 
 /**

@@ -212,7 +212,7 @@ export function storedMessages({ messages, messages_delayed, messages_retained }
  */
 export function deletedMessages(queue) {
   const stored = storedMessages(queue);
-  return stored === null ? null : stored + (queue.kept?.messages ?? 0);
+  return stored === null ? null : stored + (queue.kept?.messages ?? 0) + (queue.messages_dlx ?? 0);
 }
 
 /** @param {Queue} queue */

@@ -133,7 +133,7 @@ function view(data, browser) {
       ? h(
           "p.hint",
           null,
-          `In transit to other queues: ${counted(queue.messages_dlx, "dead letter")}. If this lasts, check that a queue is bound to the dead-letter exchange and accepts messages.`,
+          `In transit to other queues: ${counted(queue.messages_dlx, "dead letter")}. If this lasts, check that a queue is bound to the dead-letter exchange and accepts messages. Results of pipeline steps count here too while their target is missing.`,
         )
       : null,
     queue.step_messages
