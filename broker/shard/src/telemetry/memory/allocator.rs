@@ -1,4 +1,4 @@
-//! Reads the allocator's total, and keeps freed memory from taking the process above its limit.
+//! The regulator: keeps freed memory from taking the process above its limit.
 //!
 //! jemalloc holds freed pages for 10 s, and for longer in an idle thread's arena. While many
 //! clients' buffers come and go, that doubles a small broker's resident memory. A shorter time costs
@@ -6,9 +6,9 @@
 
 use std::error::Error;
 
+use bellwether_allocator::keep_freed_pages;
 use procfs::FromRead;
 use procfs::process::StatM;
-use tikv_jemalloc_ctl::{Access, AsName, epoch, opt, stats};
 
 /// Above this share of the memory limit, freed pages return to the system immediately.
 const RESIDENT_PERCENT_MAX: u64 = 60;
@@ -47,23 +47,4 @@ impl Regulator {
         }
         Ok(())
     }
-}
-
-/// The bytes that the process has allocated and not freed, including those in threads' caches.
-pub(super) fn allocated_bytes() -> tikv_jemalloc_ctl::Result<u64> {
-    epoch::advance()?;
-    Ok(stats::allocated::read()? as u64)
-}
-
-fn keep_freed_pages(keeps: bool) -> tikv_jemalloc_ctl::Result<()> {
-    let decay_ms: isize = if keeps { "opt.dirty_decay_ms\0".name().read()? } else { 0 };
-    "arenas.dirty_decay_ms\0".name().write(decay_ms)?;
-    // This refreshes the list of initialized arenas.
-    epoch::advance()?;
-    for arena in 0..opt::narenas::read()? {
-        if Access::<bool>::read(format!("arena.{arena}.initialized\0").name())? {
-            format!("arena.{arena}.dirty_decay_ms\0").name().write(decay_ms)?;
-        }
-    }
-    Ok(())
 }

@@ -98,7 +98,7 @@ impl Sources {
 
     fn sample_allocator(&self) {
         #[cfg(all(feature = "jemalloc", target_os = "linux"))]
-        match super::allocator::allocated_bytes() {
+        match bellwether_allocator::allocated_bytes() {
             Ok(allocated) => {
                 let uncounted = allocated.saturating_sub(self.metrics.memory.total());
                 self.metrics.memory_allocated.set(allocated);
