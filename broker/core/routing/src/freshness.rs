@@ -7,7 +7,7 @@
 //!    heard neither the coordinator nor a peer. Only then can it have been skipped as silent.
 //! 3. A broker is *left behind* if its session has ended while its peers go on with the
 //!    coordinator. It sends its clients away, and then no declaration waits for it. After a gap, it
-//!    first has the time of its hold to open a new session and read the tree.
+//!    first has the time of its hold to register again, and then more time to read the tree.
 //! 4. In every other case, a broker routes by its cache.
 //!
 //! [`Freshness`] takes events and the time, and does no I/O. Its caller ticks it every [`TICK`].
@@ -29,8 +29,12 @@ pub const TICK: Duration = Duration::from_millis(250);
 /// The shortest gap. With one tick added, it is still below [`SILENT_PEER_WAIT`].
 pub const GAP: Duration = Duration::from_millis(1_500);
 
-/// The longest that a gap holds publishes.
+/// The longest that a gap holds publishes, apart from [`REREAD_EXTENSION`].
 pub const HOLD_MAX: Duration = Duration::from_secs(3);
+
+/// How much longer a hold may last while the broker reads the tree under a new session. Its only
+/// alternative is to send its clients away, and a large or distant tree takes seconds.
+const REREAD_EXTENSION: Duration = Duration::from_secs(7);
 
 /// The longest hold within a gap in which no publish arrives. Removals wait for its end.
 const ISOLATED_HOLD_MAX: Duration = Duration::from_secs(30);
@@ -304,7 +308,9 @@ impl Freshness {
             // The publish may have come a tick ago, and the hold ends at a tick.
             hold.ends_at = hold.ends_at.min(now + HOLD_MAX - 2 * TICK);
         }
-        if hold.awaited.is_empty() || now >= hold.ends_at {
+        let is_rereading = self.must_register && self.seen.session == SessionState::Reading;
+        let extension = if is_rereading { REREAD_EXTENSION } else { Duration::ZERO };
+        if hold.awaited.is_empty() || now >= hold.ends_at + extension {
             self.hold = None;
         }
     }

@@ -351,6 +351,51 @@ fn woken_broker_with_a_new_session_routes_nothing_until_it_has_read_the_tree() {
     }
 }
 
+/// A broker that has registered again after a stall, and reads the tree while publishes wait.
+fn rereading() -> Broker {
+    let mut broker = Broker::disconnected();
+    broker.stall();
+    broker.gets(PEER, UNREGISTERED);
+    broker.seen.session = SessionState::Reading;
+    broker.seen.has_held_publish = true;
+    broker
+}
+
+#[test]
+fn woken_broker_keeps_its_clients_while_it_reads_a_large_tree() {
+    let mut broker = rereading();
+    let woke_at = broker.now;
+    while broker.now < woke_at + Duration::from_secs(9) {
+        broker.tick();
+        broker.gets(PEER, UNREGISTERED);
+        assert_eq!((broker.freshness.role(), broker.routes()), (BrokerRole::Serving, false));
+    }
+    broker.seen.session = SessionState::Current;
+    broker.tick();
+    assert_eq!((broker.freshness.role(), broker.routes()), (BrokerRole::Serving, true));
+}
+
+#[test]
+fn woken_broker_is_left_behind_if_its_read_takes_ten_seconds_or_loses_the_session() {
+    let mut slow = rereading();
+    slow.run(Duration::from_secs(10));
+    assert_eq!((slow.freshness.role(), slow.routes()), (BrokerRole::LeftBehind, false));
+
+    let mut cut = rereading();
+    cut.run(HOLD_MAX);
+    cut.seen.session = SessionState::Disconnected;
+    cut.tick();
+    assert_eq!((cut.freshness.role(), cut.routes()), (BrokerRole::LeftBehind, false));
+}
+
+#[test]
+fn reading_the_tree_under_the_same_session_does_not_prolong_a_hold() {
+    let mut broker = Broker::new();
+    broker.seen.session = SessionState::Reading;
+    broker.stall();
+    assert_eq!(broker.hold_time(), HOLD_MAX - TICK);
+}
+
 #[test]
 fn woken_broker_without_a_session_is_left_behind_at_the_end_of_the_hold() {
     let mut broker = Broker::disconnected();
