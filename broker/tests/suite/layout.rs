@@ -10,7 +10,7 @@ type Imports = BTreeMap<String, BTreeSet<String>>;
 
 /// The directories of the broker's crates by layer, lowest first.
 const LAYERS: &[&[&str]] = &[
-    &["core/log", "core/routing", "core/topics", "codec/amqp", "identity", "allocator"],
+    &["core/log", "core/routing", "core/topics", "codec/amqp", "identity"],
     &[
         "core/journal",
         "core/queue",
@@ -43,7 +43,7 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// The crates outside `broker/` that every layer may use.
-const SHARED: &[&str] = &["protocol", "tls", "net", "text", "coordinator"];
+const SHARED: &[&str] = &["protocol", "tls", "net", "text", "allocator", "coordinator"];
 
 /// The crates that speak to clients or other clusters, of which the queues know nothing.
 const PROTOCOL_CRATES: &[&str] =
