@@ -29,7 +29,7 @@ pub const TICK: Duration = Duration::from_millis(250);
 /// The shortest gap. With one tick added, it is still below [`SILENT_PEER_WAIT`].
 pub const GAP: Duration = Duration::from_millis(1_500);
 
-/// The longest that a gap holds publishes, apart from [`REREAD_EXTENSION`].
+/// The longest that a gap holds publishes, unless the broker must read the tree again.
 pub const HOLD_MAX: Duration = Duration::from_secs(3);
 
 /// How much longer a hold may last while the broker reads the tree under a new session. Its only
