@@ -29,9 +29,12 @@ use super::users::publish_users;
 use super::{Command, Shared};
 use crate::session::IncarnationSession;
 
-/// Documents per pipelined read: enough to hide round trips, and few enough that new changes are
-/// handled in between.
-const READS_MAX: usize = 1_024;
+/// Documents per pipelined read. New changes are handled between two reads, which takes up to five
+/// round trips while queues elect their leaders.
+const READS_MAX: usize = 4_096;
+
+/// Documents that are applied under one lock of the tree, for which publishes wait.
+const APPLIES_MAX: usize = 1_024;
 
 /// Delay before retrying when the coordinator did not answer.
 const RETRY: Duration = Duration::from_millis(200);
@@ -380,14 +383,19 @@ impl Watcher {
         self.shared.deletes.hide_deferred(paths, &mut documents);
         debug!(documents = documents.len(), synced, took = ?begun.elapsed(), "read metadata documents");
         let mut changes = Changes::default();
-        {
-            let mut tree = self.shared.tree_mut();
-            for (path, document) in &pairs {
-                tree.apply(path, document.as_ref(), synced, &mut changes);
+        let mut pairs = pairs.iter().map(|(path, document)| (path, document));
+        let mut others = paths.iter().zip(&documents);
+        loop {
+            {
+                let mut tree = self.shared.tree_mut();
+                for (path, document) in pairs.by_ref().chain(others.by_ref().take(APPLIES_MAX)) {
+                    tree.apply(path, document.as_ref(), synced, &mut changes);
+                }
             }
-            for (path, document) in paths.iter().zip(&documents) {
-                tree.apply(path, document.as_ref(), synced, &mut changes);
+            if others.len() == 0 {
+                break;
             }
+            tokio::task::yield_now().await;
         }
         // Publish before anything that can fail or block, so that revoked permissions end at once.
         publish_users(&self.shared);

@@ -90,7 +90,7 @@ impl Watcher {
     }
 
     /// The documents in `directories`, in their order. Directories are listed side by side, because
-    /// a broker that wakes must catch up within its hold (G29), also if the coordinator is distant.
+    /// a broker that wakes holds publishes until it has read them (G29), however distant they are.
     async fn list(
         &mut self,
         session: &Arc<dyn Coordinator>,
