@@ -394,6 +394,18 @@ impl Cluster {
         Ok(leader)
     }
 
+    /// Freezes a broker, and waits until `witness` no longer lists it as registered.
+    pub async fn freeze_until_expired(&mut self, frozen: u32, witness: u32) -> Result<()> {
+        let client = bellwether_client::Client::connect([self.broker(witness).address()]).await?;
+        let registered = client.cluster_status().await?.brokers.len();
+        self.broker(frozen).pause()?;
+        eventually("the session to expire", HEALED_WITHIN, async || {
+            ensure!(client.cluster_status().await?.brokers.len() < registered, "it is registered");
+            Ok(())
+        })
+        .await
+    }
+
     /// Waits until these queues have a leader and every replica in sync.
     pub async fn whole(&self, queues: &[&str]) -> Result<()> {
         let driver = self.driver().await?;

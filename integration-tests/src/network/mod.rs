@@ -90,6 +90,14 @@ impl Network {
         }
     }
 
+    /// Sets the latency between `broker` and ZooKeeper, in each direction.
+    pub fn delay_zookeeper(&self, broker: u32, delay: Duration) {
+        let is_server = |other| matches!(other, Station::Server(_));
+        for direction in [Direction::Out, Direction::In] {
+            self.change(broker, is_server, direction, |lane| lane.delay = delay);
+        }
+    }
+
     /// Changes one direction of every link between `broker` and the processes that `others`
     /// selects, whichever side connects.
     pub fn change(

@@ -177,7 +177,7 @@ pub struct DocumentVersion {
 /// Whether a broker serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokerRole {
-    /// It has yet to load the metadata.
+    /// It has yet to load the metadata, after its start or under a new session, and routes nothing.
     Starting,
     /// It routes publishes.
     Serving,

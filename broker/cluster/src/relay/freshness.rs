@@ -28,6 +28,7 @@ impl Relay {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut requests = FuturesUnordered::new();
+        let mut was_rejoining = false;
         loop {
             tokio::select! {
                 biased;
@@ -39,6 +40,10 @@ impl Relay {
                 Some(()) = requests.next() => {}
             }
             self.apply_verdict(&catalog, &health);
+            let is_rejoining = self.is_rejoining();
+            if std::mem::replace(&mut was_rejoining, is_rejoining) != is_rejoining {
+                log_rejoin(is_rejoining, catalog.is_left_behind());
+            }
         }
     }
 
@@ -53,6 +58,18 @@ impl Relay {
     #[must_use]
     pub fn peers_left_behind(&self) -> Vec<BrokerId> {
         self.freshness().peers_left_behind()
+    }
+
+    /// The brokers that have lately shown that they run and keep their clients, registered or not.
+    #[must_use]
+    pub fn peers_with_clients(&self) -> Vec<BrokerId> {
+        self.freshness().peers_with_clients()
+    }
+
+    /// Whether this broker keeps its clients while it replaces a session that ended during a gap.
+    #[must_use]
+    pub fn is_rejoining(&self) -> bool {
+        self.freshness().is_rejoining()
     }
 
     pub(super) fn freshness(&self) -> MutexGuard<'_, Freshness> {
@@ -112,12 +129,16 @@ impl Relay {
         limit: Duration,
     ) -> Option<(BrokerIncarnation, Result<Response, ErrorBody>)> {
         let call = async {
+            let mut has_redialled = false;
             loop {
                 let connection = self.inner.connections.to(peer, &VirtualHost::default());
                 let answer = connection.call(Request::Relay(request.clone())).await;
                 match (answer, connection.closure()) {
                     (answer @ Ok(_), _) | (answer, None) => return Some((peer, answer)),
                     (Err(_), Some(Closure::Replaced(successor))) => peer = successor,
+                    // A broker that wakes finds its connections closed. It can dial only until it
+                    // learns that its session has ended, which may be before the next tick.
+                    (Err(_), Some(Closure::Broken)) if !has_redialled => has_redialled = true,
                     (Err(error), Some(_)) => {
                         debug!(%peer, error = error.message, "a peer gave no answer");
                         return None;
@@ -148,6 +169,17 @@ impl Relay {
             info!("this broker accepts clients again");
             health.clear(&HealthIssue::LeftBehind);
         }
+    }
+}
+
+fn log_rejoin(is_rejoining: bool, is_left_behind: bool) {
+    if is_rejoining {
+        warn!(
+            "this broker's coordinator session ended while it was frozen or cut off; holding \
+             publishes until it has registered again and read the metadata"
+        );
+    } else if !is_left_behind {
+        info!("this broker has rejoined its cluster, and routes publishes again");
     }
 }
 

@@ -6,13 +6,15 @@
 //! 2. A broker holds publishes only after a *gap*: a time in which its process did not run, or
 //!    heard neither the coordinator nor a peer. Only then can it have been skipped as silent.
 //! 3. A broker is *left behind* if its session has ended while its peers go on with the
-//!    coordinator. It sends its clients away, and then no declaration waits for it. After a gap, it
-//!    first has the time of its hold to register again, and then more time to read the tree.
-//! 4. In every other case, a broker routes by its cache.
+//!    coordinator. It sends its clients away, and then no declaration waits for it.
+//! 4. If it learns that during a hold, it *rejoins* instead, for as long as the coordinator answers.
+//!    It holds publishes until it has read the tree and caught up, so no declaration waits for it.
+//! 5. In every other case, a broker routes by its cache.
 //!
 //! [`Freshness`] takes events and the time, and does no I/O. Its caller ticks it every [`TICK`].
 
 mod peers;
+mod standing;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +24,8 @@ use bellwether_protocol::client::{BrokerRole, PeerReport};
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use peers::Peers;
 pub use peers::{DECLARATION_WAIT_MAX, Declaration, SILENT_PEER_WAIT};
+pub use standing::REJOIN_MAX;
+use standing::Standing;
 
 /// The time between two calls of [`Freshness::tick`].
 pub const TICK: Duration = Duration::from_millis(250);
@@ -29,21 +33,14 @@ pub const TICK: Duration = Duration::from_millis(250);
 /// The shortest gap. With one tick added, it is still below [`SILENT_PEER_WAIT`].
 pub const GAP: Duration = Duration::from_millis(1_500);
 
-/// The longest that a gap holds publishes, unless the broker must read the tree again.
+/// The longest that a gap holds publishes, unless the broker must rejoin.
 pub const HOLD_MAX: Duration = Duration::from_secs(3);
-
-/// How much longer a hold may last while the broker reads the tree under a new session. Its only
-/// alternative is to send its clients away, and a large or distant tree takes seconds.
-const REREAD_EXTENSION: Duration = Duration::from_secs(7);
 
 /// The longest hold within a gap in which no publish arrives. Removals wait for its end.
 const ISOLATED_HOLD_MAX: Duration = Duration::from_secs(30);
 
 /// After its peers have been silent for this long, a broker tries to hear the coordinator instead.
 const SYNC_AFTER: Duration = Duration::from_millis(500);
-
-/// A broker that is left behind returns once no serving peer has answered for this long.
-const RETURN_AFTER: Duration = Duration::from_secs(3);
 
 /// One broker's view of how current its cache is, and its peers' caches.
 #[derive(Debug)]
@@ -62,10 +59,7 @@ pub struct Freshness {
     current_since: Option<Instant>,
     /// The last incarnation under which it has.
     identity: Option<BrokerIncarnation>,
-    /// A peer has reported this broker as unregistered during a hold, which has yet to end.
-    must_register: bool,
-    /// While this broker is left behind, when a serving peer last answered.
-    left_behind: Option<Instant>,
+    standing: Standing,
     peers: Peers,
 }
 
@@ -80,6 +74,7 @@ pub struct Observation {
     pub has_held_publish: bool,
     /// The cache has been loaded at least once.
     pub has_started: bool,
+    /// `None` from the news that a session has expired until the next registration.
     pub incarnation: Option<BrokerIncarnation>,
     pub session: SessionState,
     pub session_timeout: Duration,
@@ -128,8 +123,7 @@ impl Freshness {
             hold: None,
             current_since: None,
             identity: None,
-            must_register: false,
-            left_behind: None,
+            standing: Standing::Serving,
             peers: Peers::default(),
         }
     }
@@ -138,7 +132,7 @@ impl Freshness {
     /// so the publish path notices a gap before the next tick does.
     #[must_use]
     pub fn routes_until(&self) -> Option<Instant> {
-        if self.hold.is_some() || self.left_behind.is_some() {
+        if self.hold.is_some() || self.standing != Standing::Serving {
             return None;
         }
         let from = if self.is_isolated { self.ticked_at } else { self.heard_at };
@@ -147,13 +141,18 @@ impl Freshness {
 
     #[must_use]
     pub fn role(&self) -> BrokerRole {
-        if self.left_behind.is_some() {
-            BrokerRole::LeftBehind
-        } else if self.seen.has_started {
-            BrokerRole::Serving
-        } else {
-            BrokerRole::Starting
+        match self.standing {
+            Standing::LeftBehind { .. } => BrokerRole::LeftBehind,
+            Standing::Rejoining { .. } if self.current_since.is_none() => BrokerRole::Starting,
+            Standing::Serving if !self.seen.has_started => BrokerRole::Starting,
+            Standing::Serving | Standing::Rejoining { .. } => BrokerRole::Serving,
         }
+    }
+
+    /// Whether this broker keeps its clients while it replaces a session that ended during a gap.
+    #[must_use]
+    pub fn is_rejoining(&self) -> bool {
+        matches!(self.standing, Standing::Rejoining { .. })
     }
 
     /// The incarnation about which this broker asks its peers. They have skipped no new one, but
@@ -169,6 +168,13 @@ impl Freshness {
         self.peers.left_behind()
     }
 
+    /// The peers that have lately said that they keep their clients, although they may be
+    /// unregistered.
+    #[must_use]
+    pub fn peers_with_clients(&self) -> Vec<BrokerId> {
+        self.peers.with_clients()
+    }
+
     pub fn tick(&mut self, now: Instant, seen: Observation) -> Vec<Effect> {
         let has_stalled = now >= self.ticked_at + GAP;
         self.ticked_at = now;
@@ -176,7 +182,12 @@ impl Freshness {
         self.peers.forget_departed(now, &self.seen.peers);
         self.detect_gap(now, has_stalled);
         self.limit_hold(now);
-        self.leave_unless_registered(now);
+        // The news may come from the coordinator first. The broker can then dial no peer.
+        let has_lost_session = self.identity.is_some_and(|own| self.seen.incarnation != Some(own));
+        if has_lost_session && self.hold.is_some() && self.standing == Standing::Serving {
+            self.standing = Standing::rejoining(now);
+        }
+        self.standing.tick(now, &self.seen, has_stalled);
         self.follow_session(now, has_stalled);
         self.requests(now)
     }
@@ -184,8 +195,10 @@ impl Freshness {
     /// The cache has all that the coordinator had committed at `asked_at`.
     pub fn on_caught_up(&mut self, asked_at: Instant) {
         self.has_heard_coordinator = true;
-        if self.hold.take_if(|hold| asked_at >= hold.began).is_some() {
-            self.must_register = false;
+        self.hold.take_if(|hold| asked_at >= hold.began);
+        // Declarations have skipped a rejoining broker for as long as it said that it was starting.
+        if self.is_rejoining() && self.current_since.is_some_and(|since| asked_at >= since) {
+            self.standing = Standing::Serving;
         }
     }
 
@@ -197,7 +210,9 @@ impl Freshness {
         asked_at: Instant,
         report: PeerReport,
     ) {
-        self.peers.on_heard(now, peer, report.role);
+        // A peer that did not serve then may have begun to serve while its answer was on the way.
+        let heard_at = if report.role == BrokerRole::Serving { now } else { asked_at };
+        self.peers.on_heard(heard_at, peer, report.role);
         if let Some(hold) = &mut self.hold
             && asked_at >= hold.began
             && !report.may_have_skipped
@@ -206,22 +221,10 @@ impl Freshness {
         }
         self.hold.take_if(|hold| hold.awaited.is_empty());
 
-        let is_outdated = match self.seen.session {
-            SessionState::Disconnected => true,
-            // After a gap, the first report may come when the new session is already open.
-            SessionState::Reading => self.hold.is_some(),
-            SessionState::Current => false,
-        };
-        let is_expelled = report.is_unregistered && is_outdated;
-        if report.role != BrokerRole::Serving {
-            return;
-        }
-        if self.left_behind.is_some() || is_expelled && self.hold.is_none() {
-            self.left_behind = Some(now);
-        } else {
-            // The peers answer a broker that wakes sooner than it can open a session. It routes
-            // nothing during the hold, so its clients can stay until then.
-            self.must_register |= is_expelled;
+        if report.role == BrokerRole::Serving {
+            let is_disconnected = self.seen.session == SessionState::Disconnected;
+            let is_expelled = report.is_unregistered && is_disconnected;
+            self.standing.on_report(now, is_expelled, self.hold.is_some());
         }
     }
 
@@ -269,15 +272,6 @@ impl Freshness {
         self.peers.on_caught_up(peer, asked_at);
     }
 
-    /// Runs in the tick that ends a hold, so that no publish is routed in between. A new session is
-    /// not enough, because the cache lacks what was declared during the gap until the tree is read.
-    fn leave_unless_registered(&mut self, now: Instant) {
-        self.must_register &= self.seen.session != SessionState::Current;
-        if self.hold.is_none() && std::mem::take(&mut self.must_register) {
-            self.left_behind = Some(now);
-        }
-    }
-
     fn detect_gap(&mut self, now: Instant, has_stalled: bool) {
         let has_heard_coordinator = std::mem::take(&mut self.has_heard_coordinator);
         // Nobody can skip a broker that is alone.
@@ -308,9 +302,7 @@ impl Freshness {
             // The publish may have come a tick ago, and the hold ends at a tick.
             hold.ends_at = hold.ends_at.min(now + HOLD_MAX - 2 * TICK);
         }
-        let is_rereading = self.must_register && self.seen.session == SessionState::Reading;
-        let extension = if is_rereading { REREAD_EXTENSION } else { Duration::ZERO };
-        if hold.awaited.is_empty() || now >= hold.ends_at + extension {
+        if hold.awaited.is_empty() || now >= hold.ends_at {
             self.hold = None;
         }
     }
@@ -325,23 +317,17 @@ impl Freshness {
         }
         if is_current {
             self.current_since.get_or_insert(now);
-            self.left_behind = None;
         }
-        if let Some(answered_at) = &mut self.left_behind
-            && has_stalled
-        {
-            *answered_at = now;
-        }
-        self.left_behind.take_if(|answered_at| now >= *answered_at + RETURN_AFTER);
     }
 
     fn requests(&mut self, now: Instant) -> Vec<Effect> {
         let mut effects = Vec::new();
         let is_disconnected = self.seen.session == SessionState::Disconnected;
-        if !is_disconnected && (self.hold.is_some() || now >= self.heard_at + SYNC_AFTER) {
+        let is_holding = self.hold.is_some() || self.is_rejoining();
+        if !is_disconnected && (is_holding || now >= self.heard_at + SYNC_AFTER) {
             effects.push(Effect::CatchUp);
         }
-        let asks_all = is_disconnected || self.hold.is_some() || self.left_behind.is_some();
+        let asks_all = is_disconnected || self.hold.is_some() || self.standing != Standing::Serving;
         let mut asked = self.peers.awaited();
         if asks_all {
             asked.extend(&self.seen.peers);

@@ -164,8 +164,14 @@ pub(super) fn lacks_feed(hub: &Hub) -> bool {
         && !hub.service.catalog.is_being_deleted(&hub.host)
 }
 
+/// A broker that wakes from a stall counts before it has registered again, because it cannot answer
+/// a probe until then.
 pub(super) fn live_brokers(service: &Service) -> Vec<BrokerId> {
-    service.catalog.live_brokers().iter().map(|it| it.incarnation.broker).collect()
+    let mut live = service.relay.peers_with_clients();
+    live.extend(service.catalog.live_brokers().iter().map(|it| it.incarnation.broker));
+    live.sort_unstable();
+    live.dedup();
+    live
 }
 
 /// The registered brokers whose process has ended.

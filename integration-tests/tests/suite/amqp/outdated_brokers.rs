@@ -190,17 +190,41 @@ async fn woken_broker_keeps_its_clients_while_it_opens_a_new_session() -> Result
     let mut publisher = connect(&mut cluster, stalled).await?;
     publish(&mut publisher, "events", "paid", "unroutable").await?;
 
-    cluster.broker(stalled).pause()?;
-    let driver = bellwether_client::Client::connect([cluster.broker(leader).address()]).await?;
-    eventually("the session has expired", TIMEOUT, async || {
-        ensure!(driver.cluster_status().await?.brokers.len() == 2, "it is registered");
-        Ok(())
-    })
-    .await?;
+    cluster.freeze_until_expired(stalled, leader).await?;
     service.bind("events", QUEUE, "paid").await?;
     cluster.broker(stalled).resume()?;
     publish(&mut publisher, "events", "paid", "routed").await?;
     assert_eq!(get(&mut publisher, QUEUE).await?.as_deref(), Some("routed"));
+    assert!(!cluster.broker(stalled).logged()?.contains("closing its client connections"));
+    Ok(())
+}
+
+/// Registering takes about 25 round trips, and so outlasts an ordinary hold.
+#[tokio::test(flavor = "multi_thread")]
+async fn woken_broker_far_from_zookeeper_keeps_its_clients_and_delays_no_policy() -> Result<()> {
+    let mut cluster = start_with_sessions_of(4).await?;
+    let (leader, stalled) = declare(&mut cluster, QUEUE).await?;
+    let mut service = connect(&mut cluster, leader).await?;
+    service.declare_exchange("events", "direct").await?;
+    let mut publisher = connect(&mut cluster, stalled).await?;
+
+    cluster.freeze_until_expired(stalled, leader).await?;
+    cluster.network()?.delay_zookeeper(stalled, Duration::from_millis(125));
+    cluster.broker(stalled).resume()?;
+    let woken = cluster.broker(stalled);
+    eventually("the broker rejoins", TIMEOUT, async || {
+        ensure!(woken.logged()?.contains("holding publishes until"), "it does not");
+        Ok(())
+    })
+    .await?;
+    service.bind("events", QUEUE, "paid").await?;
+    // A policy names no document, so a broker that served would first finish reading the tree.
+    run_through(&cluster.broker(leader).address(), "policy set day orders --message-ttl 1d")
+        .await?;
+    assert!(!cluster.broker(stalled).logged()?.contains("has rejoined"));
+
+    publish(&mut publisher, "events", "paid", "routed").await?;
+    assert_eq!(get(&mut service, QUEUE).await?.as_deref(), Some("routed"));
     assert!(!cluster.broker(stalled).logged()?.contains("closing its client connections"));
     Ok(())
 }
@@ -257,13 +281,7 @@ async fn caller_with_direct_reply_to_is_disconnected_when_its_brokers_session_en
     let mut cluster = start_with_sessions_of(2).await?;
     let mut caller = connect(&mut cluster, 3).await?;
     caller.consume_without_acks("amq.rabbitmq.reply-to").await?;
-    cluster.broker(3).pause()?;
-    let driver = bellwether_client::Client::connect([cluster.broker(1).address()]).await?;
-    eventually("the session has expired", TIMEOUT, async || {
-        ensure!(driver.cluster_status().await?.brokers.len() == 2, "broker 3 is registered");
-        Ok(())
-    })
-    .await?;
+    cluster.freeze_until_expired(3, 1).await?;
     cluster.broker(3).resume()?;
     let end = tokio::time::timeout(TIMEOUT, caller.expect_event()).await?;
     let error = end.expect_err("the connection is closed").to_string();

@@ -39,6 +39,29 @@ async fn wills_reach_their_queues_although_a_broker_dies_with_one_of_them() -> R
     Ok(())
 }
 
+/// Registering takes longer than an unregistered broker may ignore a probe.
+#[tokio::test(flavor = "multi_thread")]
+async fn woken_broker_far_from_zookeeper_keeps_its_clients() -> Result<()> {
+    let mut setup = Setup { servers: 1, network: true, ..Setup::default() }.with_mqtt_and_stomp();
+    setup.options.session_timeout = Duration::from_secs(4);
+    setup.options.arguments.extend(["--leader-settle", "10m"].map(str::to_owned));
+    let mut cluster = Cluster::start_with(setup).await?;
+    for broker in 1..=3 {
+        client(&mut cluster, broker).await?;
+    }
+    cluster.whole(&[QUEUE]).await?;
+    let leader = cluster.leader_of(QUEUE).await?;
+    let frozen = leader % 3 + 1;
+    let mut device = subscriber(&mut cluster, frozen, "data").await?;
+
+    cluster.freeze_until_expired(frozen, leader).await?;
+    cluster.network()?.delay_zookeeper(frozen, Duration::from_millis(125));
+    cluster.broker(frozen).resume()?;
+    device.publish(Publish::new("data", "after the freeze", 1)).await?;
+    assert_eq!(device.receive().await?.payload, "after the freeze");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_retained_messages_and_wills_work_without_zookeeper() -> Result<()> {
     let mut setup = Setup { servers: 1, ..Setup::default() }.with_mqtt_and_stomp();

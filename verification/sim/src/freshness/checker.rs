@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::BrokerRole;
+use bellwether_protocol::ids::BrokerIncarnation;
 
 use super::faults::{Fault, Kind};
 use super::{BROKERS, STEP, World};
@@ -10,23 +11,29 @@ use crate::checker::Violation;
 
 // The guarantee's own figures, so that a change of the production constants is noticed.
 const HOLD_MAX: Duration = Duration::from_secs(3);
+const REJOIN_MAX: Duration = Duration::from_secs(30);
 const DECLARATION_WAIT_MAX: Duration = Duration::from_secs(8);
 const GAP_MIN: Duration = Duration::from_millis(1_250);
 
 /// How long after its session's end a broker may take to learn that it is left behind.
 const NOTICE: Duration = Duration::from_millis(750);
 
+/// How long a declaration may take to learn that a broker rejoins.
+const REJOIN_NOTICE: Duration = Duration::from_secs(1);
+
 /// What the checker remembers of one broker.
 pub(super) struct Watch {
     held_since: Option<Instant>,
     /// The last time at which the coordinator had its session.
     registered_at: Instant,
+    /// The last time at which it had none.
+    expired_at: Option<Instant>,
     was_left_behind: bool,
 }
 
 impl Watch {
     pub fn new(now: Instant) -> Watch {
-        Watch { held_since: None, registered_at: now, was_left_behind: false }
+        Watch { held_since: None, registered_at: now, expired_at: None, was_left_behind: false }
     }
 }
 
@@ -52,10 +59,22 @@ impl World {
         }
     }
 
-    pub(super) fn check_declaration_wait(&mut self, at: usize, began: Instant) {
+    pub(super) fn check_declaration_wait(
+        &mut self,
+        at: usize,
+        began: Instant,
+        awaited: &[BrokerIncarnation],
+    ) {
         let was_stalled = self.fault.kind == Kind::Stall && self.fault.victim == at;
         let is_timely = was_stalled || self.now <= began + DECLARATION_WAIT_MAX;
         self.require(is_timely, at, "a declaration has waited for more than 8 s");
+
+        let victim = self.fault.victim;
+        let is_awaited = awaited.iter().any(|peer| peer.broker == self.brokers[victim].life.broker);
+        let is_rejoining = self.has_lost_session_in_gap(victim) && !self.is_current(victim);
+        let is_known = self.now > began.max(self.fault.until) + REJOIN_NOTICE;
+        let is_delayed = is_awaited && is_rejoining && is_known;
+        self.require(!is_delayed, at, "a declaration waits for a broker that rejoins");
     }
 
     /// Every broker serves, and none is taken for outdated.
@@ -75,6 +94,8 @@ impl World {
         let is_registered = broker.expires_at.is_some();
         if is_registered {
             broker.watch.registered_at = self.now;
+        } else {
+            broker.watch.expired_at = Some(self.now);
         }
         let is_left_behind = broker.freshness.role() == BrokerRole::LeftBehind;
         let was_left_behind = std::mem::replace(&mut broker.watch.was_left_behind, is_left_behind);
@@ -99,7 +120,14 @@ impl World {
             && at == fault.victim
             && fault.until >= fault.began + GAP_MIN;
         self.require(has_had_gap, at, "it holds publishes without a gap");
-        self.require(self.now <= since + HOLD_MAX + STEP, at, "it has held a publish for over 3 s");
+        let limit = if self.has_lost_session_in_gap(at) { REJOIN_MAX } else { HOLD_MAX };
+        self.require(self.now <= since + limit + STEP, at, "it has held a publish for too long");
+    }
+
+    fn has_lost_session_in_gap(&self, at: usize) -> bool {
+        let expired_at = self.brokers[at].watch.expired_at;
+        matches!(self.fault.kind, Kind::Stall | Kind::Isolation)
+            && expired_at.is_some_and(|expired_at| expired_at >= self.fault.began)
     }
 
     fn check_route(&mut self, at: usize) {

@@ -6,6 +6,7 @@ use bellwether_protocol::client::BrokerRole;
 use bellwether_protocol::ids::BrokerIncarnation;
 use bellwether_routing::freshness::{Declaration, Effect, Observation, SessionState, TICK};
 
+use super::faults::Kind;
 use super::{BROKERS, Envelope, Message, SESSION_TIMEOUT, STEP, World};
 
 /// A request is given up after this long.
@@ -53,7 +54,9 @@ impl World {
             self.brokers[at].current_at = None;
             return;
         }
-        let reread = Duration::from_millis(self.random.between(20, 1_000));
+        // After a stall, the tree may be large or distant.
+        let longest_ms = if self.fault.kind == Kind::Stall { 6_000 } else { 1_000 };
+        let reread = Duration::from_millis(self.random.between(20, longest_ms));
         let broker = &mut self.brokers[at];
         if broker.expires_at.is_none() {
             broker.current_at = None;
@@ -104,7 +107,7 @@ impl World {
             has_heard_peer: std::mem::take(&mut broker.has_heard_peer),
             has_held_publish: std::mem::take(&mut broker.has_held_publish),
             has_started: true,
-            incarnation: Some(broker.life),
+            incarnation: broker.registers_at.is_none().then_some(broker.life),
             session,
             session_timeout: SESSION_TIMEOUT,
         };
@@ -151,7 +154,8 @@ impl World {
             self.answered = self.answered.max(version);
             self.outcome.declarations += 1;
         } else {
-            self.check_declaration_wait(at, began);
+            let awaited = awaited.clone();
+            self.check_declaration_wait(at, began, &awaited);
         }
     }
 

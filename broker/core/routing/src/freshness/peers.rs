@@ -40,8 +40,8 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub fn on_heard(&mut self, now: Instant, peer: BrokerIncarnation, role: BrokerRole) {
-        self.heard.insert(peer, (now, role));
+    pub fn on_heard(&mut self, at: Instant, peer: BrokerIncarnation, role: BrokerRole) {
+        self.heard.insert(peer, (at, role));
     }
 
     /// Adds the peers that still serve because they have yet to hear that their session has ended.
@@ -105,6 +105,11 @@ impl Peers {
     pub fn left_behind(&self) -> Vec<BrokerId> {
         let left = self.heard.iter().filter(|(_, (_, role))| *role == BrokerRole::LeftBehind);
         left.map(|(peer, _)| peer.broker).collect()
+    }
+
+    pub fn with_clients(&self) -> Vec<BrokerId> {
+        let staying = self.heard.iter().filter(|(_, (_, role))| *role != BrokerRole::LeftBehind);
+        staying.map(|(peer, _)| peer.broker).collect()
     }
 
     pub fn forget_departed(&mut self, now: Instant, registered: &[BrokerIncarnation]) {

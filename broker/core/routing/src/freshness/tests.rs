@@ -1,6 +1,9 @@
 use bellwether_protocol::ids::Incarnation;
 
+use super::standing::RETURN_AFTER;
 use super::*;
+
+mod rejoin;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -265,6 +268,17 @@ fn declaration_does_not_wait_for_a_peer_that_serves_nobody() {
 }
 
 #[test]
+fn declaration_waits_for_a_peer_that_was_starting_before_it_began() {
+    let mut broker = Broker::new();
+    let asked_at = broker.now;
+    broker.tick();
+    let declaration = Declaration { began: broker.now, is_repeat: false };
+    let starting = PeerReport { role: BrokerRole::Starting, ..NOTHING_MISSED };
+    broker.freshness.on_report(broker.now, PEER, asked_at, starting);
+    assert!(broker.freshness.waits_for(broker.now, PEER, declaration));
+}
+
+#[test]
 fn declaration_waits_for_an_unregistered_peer_until_that_is_left_behind() {
     let mut broker = Broker::new();
     broker.report(false);
@@ -316,97 +330,11 @@ fn only_a_disconnected_broker_is_left_behind_and_only_by_a_serving_peer() {
 }
 
 #[test]
-fn woken_broker_keeps_its_clients_if_it_reads_the_tree_during_the_hold() {
-    let mut broker = Broker::disconnected();
-    broker.stall();
-    for _ in 0..8 {
-        broker.gets(PEER, UNREGISTERED);
-        broker.tick();
-        assert_eq!((broker.freshness.role(), broker.routes()), (BrokerRole::Serving, false));
-    }
-    broker.seen.session = SessionState::Reading;
-    broker.tick();
-    broker.freshness.on_caught_up(broker.now);
-    broker.run(HOLD_MAX);
-    assert_eq!((broker.freshness.role(), broker.routes()), (BrokerRole::Serving, true));
-}
-
-#[test]
-fn woken_broker_with_a_new_session_routes_nothing_until_it_has_read_the_tree() {
-    for session_at_report in [SessionState::Disconnected, SessionState::Reading] {
-        let mut broker = Broker::disconnected();
-        broker.seen.session = session_at_report;
-        broker.stall();
-        broker.gets(PEER, UNREGISTERED);
-        broker.seen.session = SessionState::Reading;
-        for _ in 0..100 {
-            broker.tick();
-            broker.gets(PEER, UNREGISTERED);
-            assert!(!broker.routes());
-        }
-        assert_eq!(broker.freshness.role(), BrokerRole::LeftBehind);
-        broker.seen.session = SessionState::Current;
-        broker.tick();
-        assert!(broker.routes());
-    }
-}
-
-/// A broker that has registered again after a stall, and reads the tree while publishes wait.
-fn rereading() -> Broker {
-    let mut broker = Broker::disconnected();
-    broker.stall();
-    broker.gets(PEER, UNREGISTERED);
-    broker.seen.session = SessionState::Reading;
-    broker.seen.has_held_publish = true;
-    broker
-}
-
-#[test]
-fn woken_broker_keeps_its_clients_while_it_reads_a_large_tree() {
-    let mut broker = rereading();
-    let woke_at = broker.now;
-    while broker.now < woke_at + Duration::from_secs(9) {
-        broker.tick();
-        broker.gets(PEER, UNREGISTERED);
-        assert_eq!((broker.freshness.role(), broker.routes()), (BrokerRole::Serving, false));
-    }
-    broker.seen.session = SessionState::Current;
-    broker.tick();
-    assert_eq!((broker.freshness.role(), broker.routes()), (BrokerRole::Serving, true));
-}
-
-#[test]
-fn woken_broker_is_left_behind_if_its_read_takes_ten_seconds_or_loses_the_session() {
-    let mut slow = rereading();
-    slow.run(Duration::from_secs(10));
-    assert_eq!((slow.freshness.role(), slow.routes()), (BrokerRole::LeftBehind, false));
-
-    let mut cut = rereading();
-    cut.run(HOLD_MAX);
-    cut.seen.session = SessionState::Disconnected;
-    cut.tick();
-    assert_eq!((cut.freshness.role(), cut.routes()), (BrokerRole::LeftBehind, false));
-}
-
-#[test]
 fn reading_the_tree_under_the_same_session_does_not_prolong_a_hold() {
     let mut broker = Broker::new();
     broker.seen.session = SessionState::Reading;
     broker.stall();
     assert_eq!(broker.hold_time(), HOLD_MAX - TICK);
-}
-
-#[test]
-fn woken_broker_without_a_session_is_left_behind_at_the_end_of_the_hold() {
-    let mut broker = Broker::disconnected();
-    broker.stall();
-    broker.gets(PEER, UNREGISTERED);
-    let woke_at = broker.now;
-    while broker.now < woke_at + HOLD_MAX {
-        broker.tick();
-        assert!(!broker.routes());
-    }
-    assert_eq!(broker.freshness.role(), BrokerRole::LeftBehind);
 }
 
 #[test]
@@ -446,4 +374,16 @@ fn unregistered_peer_is_listed_as_left_behind_until_it_falls_silent() {
     assert_eq!(broker.freshness.peers_left_behind(), [OTHER.broker]);
     broker.run(SESSION_TIMEOUT);
     assert_eq!(broker.freshness.peers_left_behind(), []);
+}
+
+#[test]
+fn unregistered_peer_has_clients_until_it_is_left_behind_or_falls_silent() {
+    let mut broker = Broker::new();
+    broker.seen.peers = Vec::new();
+    broker.freshness.report_to(broker.now, PEER, BrokerRole::Starting, false);
+    broker.freshness.report_to(broker.now, OTHER, BrokerRole::LeftBehind, false);
+    broker.tick();
+    assert_eq!(broker.freshness.peers_with_clients(), [PEER.broker]);
+    broker.run(SESSION_TIMEOUT);
+    assert_eq!(broker.freshness.peers_with_clients(), []);
 }
