@@ -28,7 +28,7 @@ impl Relay {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut requests = FuturesUnordered::new();
-        let mut was_rejoining = false;
+        let mut was_resyncing = false;
         loop {
             tokio::select! {
                 biased;
@@ -40,9 +40,9 @@ impl Relay {
                 Some(()) = requests.next() => {}
             }
             self.apply_verdict(&catalog, &health);
-            let is_rejoining = self.is_rejoining();
-            if std::mem::replace(&mut was_rejoining, is_rejoining) != is_rejoining {
-                log_rejoin(is_rejoining, catalog.is_left_behind());
+            let is_resyncing = self.is_resyncing();
+            if std::mem::replace(&mut was_resyncing, is_resyncing) != is_resyncing {
+                log_resync(is_resyncing, catalog.is_left_behind());
             }
         }
     }
@@ -68,8 +68,8 @@ impl Relay {
 
     /// Whether this broker keeps its clients while it replaces a session that ended during a gap.
     #[must_use]
-    pub fn is_rejoining(&self) -> bool {
-        self.freshness().is_rejoining()
+    pub fn is_resyncing(&self) -> bool {
+        self.freshness().is_resyncing()
     }
 
     pub(super) fn freshness(&self) -> MutexGuard<'_, Freshness> {
@@ -172,14 +172,14 @@ impl Relay {
     }
 }
 
-fn log_rejoin(is_rejoining: bool, is_left_behind: bool) {
-    if is_rejoining {
+fn log_resync(is_resyncing: bool, is_left_behind: bool) {
+    if is_resyncing {
         warn!(
             "this broker's coordinator session ended while it was frozen or cut off; holding \
              publishes until it has registered again and read the metadata"
         );
     } else if !is_left_behind {
-        info!("this broker has rejoined its cluster, and routes publishes again");
+        info!("this broker has resynced, and routes publishes again");
     }
 }
 

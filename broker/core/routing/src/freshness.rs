@@ -7,7 +7,7 @@
 //!    heard neither the coordinator nor a peer. Only then can it have been skipped as silent.
 //! 3. A broker is *left behind* if its session has ended while its peers go on with the
 //!    coordinator. It sends its clients away, and then no declaration waits for it.
-//! 4. If it learns that during a hold, it *rejoins* instead, for as long as the coordinator answers.
+//! 4. If it learns that during a hold, it *resyncs* instead, for as long as the coordinator answers.
 //!    It holds publishes until it has read the tree and caught up, so no declaration waits for it.
 //! 5. In every other case, a broker routes by its cache.
 //!
@@ -24,7 +24,7 @@ use bellwether_protocol::client::{BrokerRole, PeerReport};
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use peers::Peers;
 pub use peers::{DECLARATION_WAIT_MAX, Declaration, SILENT_PEER_WAIT};
-pub use standing::REJOIN_MAX;
+pub use standing::RESYNC_MAX;
 use standing::Standing;
 
 /// The time between two calls of [`Freshness::tick`].
@@ -33,7 +33,7 @@ pub const TICK: Duration = Duration::from_millis(250);
 /// The shortest gap. With one tick added, it is still below [`SILENT_PEER_WAIT`].
 pub const GAP: Duration = Duration::from_millis(1_500);
 
-/// The longest that a gap holds publishes, unless the broker must rejoin.
+/// The longest that a gap holds publishes, unless the broker must resync.
 pub const HOLD_MAX: Duration = Duration::from_secs(3);
 
 /// The longest hold within a gap in which no publish arrives. Removals wait for its end.
@@ -143,16 +143,16 @@ impl Freshness {
     pub fn role(&self) -> BrokerRole {
         match self.standing {
             Standing::LeftBehind { .. } => BrokerRole::LeftBehind,
-            Standing::Rejoining { .. } if self.current_since.is_none() => BrokerRole::Starting,
+            Standing::Resyncing { .. } if self.current_since.is_none() => BrokerRole::Starting,
             Standing::Serving if !self.seen.has_started => BrokerRole::Starting,
-            Standing::Serving | Standing::Rejoining { .. } => BrokerRole::Serving,
+            Standing::Serving | Standing::Resyncing { .. } => BrokerRole::Serving,
         }
     }
 
     /// Whether this broker keeps its clients while it replaces a session that ended during a gap.
     #[must_use]
-    pub fn is_rejoining(&self) -> bool {
-        matches!(self.standing, Standing::Rejoining { .. })
+    pub fn is_resyncing(&self) -> bool {
+        matches!(self.standing, Standing::Resyncing { .. })
     }
 
     /// The incarnation about which this broker asks its peers. They have skipped no new one, but
@@ -185,7 +185,7 @@ impl Freshness {
         // The news may come from the coordinator first. The broker can then dial no peer.
         let has_lost_session = self.identity.is_some_and(|own| self.seen.incarnation != Some(own));
         if has_lost_session && self.hold.is_some() && self.standing == Standing::Serving {
-            self.standing = Standing::rejoining(now);
+            self.standing = Standing::resyncing(now);
         }
         self.standing.tick(now, &self.seen, has_stalled);
         self.follow_session(now, has_stalled);
@@ -196,8 +196,8 @@ impl Freshness {
     pub fn on_caught_up(&mut self, asked_at: Instant) {
         self.has_heard_coordinator = true;
         self.hold.take_if(|hold| asked_at >= hold.began);
-        // Declarations have skipped a rejoining broker for as long as it said that it was starting.
-        if self.is_rejoining() && self.current_since.is_some_and(|since| asked_at >= since) {
+        // Declarations have skipped a resyncing broker for as long as it said that it was starting.
+        if self.is_resyncing() && self.current_since.is_some_and(|since| asked_at >= since) {
             self.standing = Standing::Serving;
         }
     }
@@ -323,7 +323,7 @@ impl Freshness {
     fn requests(&mut self, now: Instant) -> Vec<Effect> {
         let mut effects = Vec::new();
         let is_disconnected = self.seen.session == SessionState::Disconnected;
-        let is_holding = self.hold.is_some() || self.is_rejoining();
+        let is_holding = self.hold.is_some() || self.is_resyncing();
         if !is_disconnected && (is_holding || now >= self.heard_at + SYNC_AFTER) {
             effects.push(Effect::CatchUp);
         }

@@ -128,7 +128,7 @@ impl Service {
     /// Closes and refuses connections while this broker reaches neither the coordinator nor most
     /// brokers, is partitioned from all of two or more peers and leads no queue, or is left behind,
     /// so that clients move to another broker. A cluster's only broker goes on serving, and one that
-    /// wakes from a stall or rejoins first gets the time of a hold to reconnect.
+    /// wakes from a stall or resyncs first gets the time of a hold to reconnect.
     pub async fn watch_isolation(
         self: Arc<Self>,
         has_peers: impl Fn() -> bool,
@@ -143,7 +143,7 @@ impl Service {
                 return;
             }
             let now = Instant::now();
-            if now >= checked_at + GAP || self.relay.is_rejoining() {
+            if now >= checked_at + GAP || self.relay.is_resyncing() {
                 waking_until = now + HOLD_MAX;
             }
             checked_at = now;

@@ -212,7 +212,7 @@ async fn woken_broker_far_from_zookeeper_keeps_its_clients_and_delays_no_policy(
     cluster.network()?.delay_zookeeper(stalled, Duration::from_millis(125));
     cluster.broker(stalled).resume()?;
     let woken = cluster.broker(stalled);
-    eventually("the broker rejoins", TIMEOUT, async || {
+    eventually("the broker resyncs", TIMEOUT, async || {
         ensure!(woken.logged()?.contains("holding publishes until"), "it does not");
         Ok(())
     })
@@ -221,7 +221,7 @@ async fn woken_broker_far_from_zookeeper_keeps_its_clients_and_delays_no_policy(
     // A policy names no document, so a broker that served would first finish reading the tree.
     run_through(&cluster.broker(leader).address(), "policy set day orders --message-ttl 1d")
         .await?;
-    assert!(!cluster.broker(stalled).logged()?.contains("has rejoined"));
+    assert!(!cluster.broker(stalled).logged()?.contains("has resynced"));
 
     publish(&mut publisher, "events", "paid", "routed").await?;
     assert_eq!(get(&mut service, QUEUE).await?.as_deref(), Some("routed"));

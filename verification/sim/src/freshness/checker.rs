@@ -11,15 +11,15 @@ use crate::checker::Violation;
 
 // The guarantee's own figures, so that a change of the production constants is noticed.
 const HOLD_MAX: Duration = Duration::from_secs(3);
-const REJOIN_MAX: Duration = Duration::from_secs(30);
+const RESYNC_MAX: Duration = Duration::from_secs(30);
 const DECLARATION_WAIT_MAX: Duration = Duration::from_secs(8);
 const GAP_MIN: Duration = Duration::from_millis(1_250);
 
 /// How long after its session's end a broker may take to learn that it is left behind.
 const NOTICE: Duration = Duration::from_millis(750);
 
-/// How long a declaration may take to learn that a broker rejoins.
-const REJOIN_NOTICE: Duration = Duration::from_secs(1);
+/// How long a declaration may take to learn that a broker resyncs.
+const RESYNC_NOTICE: Duration = Duration::from_secs(1);
 
 /// What the checker remembers of one broker.
 pub(super) struct Watch {
@@ -71,10 +71,10 @@ impl World {
 
         let victim = self.fault.victim;
         let is_awaited = awaited.iter().any(|peer| peer.broker == self.brokers[victim].life.broker);
-        let is_rejoining = self.has_lost_session_in_gap(victim) && !self.is_current(victim);
-        let is_known = self.now > began.max(self.fault.until) + REJOIN_NOTICE;
-        let is_delayed = is_awaited && is_rejoining && is_known;
-        self.require(!is_delayed, at, "a declaration waits for a broker that rejoins");
+        let is_resyncing = self.has_lost_session_in_gap(victim) && !self.is_current(victim);
+        let is_known = self.now > began.max(self.fault.until) + RESYNC_NOTICE;
+        let is_delayed = is_awaited && is_resyncing && is_known;
+        self.require(!is_delayed, at, "a declaration waits for a broker that resyncs");
     }
 
     /// Every broker serves, and none is taken for outdated.
@@ -120,7 +120,7 @@ impl World {
             && at == fault.victim
             && fault.until >= fault.began + GAP_MIN;
         self.require(has_had_gap, at, "it holds publishes without a gap");
-        let limit = if self.has_lost_session_in_gap(at) { REJOIN_MAX } else { HOLD_MAX };
+        let limit = if self.has_lost_session_in_gap(at) { RESYNC_MAX } else { HOLD_MAX };
         self.require(self.now <= since + limit + STEP, at, "it has held a publish for too long");
     }
 

@@ -2,19 +2,19 @@
 //!
 //! | From | To | When |
 //! |---|---|---|
-//! | Serving | Rejoining | It learns during a hold that its session has ended |
+//! | Serving | Resyncing | It learns during a hold that its session has ended |
 //! | Serving | Left behind | A peer tells it so without a hold |
-//! | Rejoining | Serving | It has read the tree, and then caught up |
-//! | Rejoining | Left behind | The coordinator does not answer, or [`REJOIN_MAX`] has passed |
+//! | Resyncing | Serving | It has read the tree, and then caught up |
+//! | Resyncing | Left behind | The coordinator does not answer, or [`RESYNC_MAX`] has passed |
 //! | Left behind | Serving | It has read the tree, or no serving peer answers |
 
 use std::time::{Duration, Instant};
 
 use super::{HOLD_MAX, Observation, SessionState, TICK};
 
-/// The longest that a broker rejoins. A large or distant tree takes seconds to read, and the only
+/// The longest that a broker resyncs. A large or distant tree takes seconds to read, and the only
 /// alternative is to close the connections, with the publishes that wait in them.
-pub const REJOIN_MAX: Duration = Duration::from_secs(30);
+pub const RESYNC_MAX: Duration = Duration::from_secs(30);
 
 /// A broker that is left behind returns once no serving peer has answered for this long.
 pub(super) const RETURN_AFTER: Duration = Duration::from_secs(3);
@@ -23,7 +23,7 @@ pub(super) const RETURN_AFTER: Duration = Duration::from_secs(3);
 pub(super) enum Standing {
     Serving,
     /// It keeps its clients and holds their publishes, while it registers and reads the tree.
-    Rejoining {
+    Resyncing {
         began: Instant,
         /// When it was last in contact with the coordinator.
         contact_at: Instant,
@@ -36,18 +36,18 @@ pub(super) enum Standing {
 }
 
 impl Standing {
-    pub fn rejoining(now: Instant) -> Standing {
-        Standing::Rejoining { began: now, contact_at: now }
+    pub fn resyncing(now: Instant) -> Standing {
+        Standing::Resyncing { began: now, contact_at: now }
     }
 
     /// A serving peer has answered. `is_expelled` means that this broker's session has ended.
     pub fn on_report(&mut self, now: Instant, is_expelled: bool, is_holding: bool) {
         *self = match *self {
             // The peers answer a broker that wakes sooner than it can open a session.
-            Standing::Serving if is_expelled && is_holding => Standing::rejoining(now),
+            Standing::Serving if is_expelled && is_holding => Standing::resyncing(now),
             Standing::Serving if is_expelled => Standing::LeftBehind { answered_at: now },
             Standing::LeftBehind { .. } => Standing::LeftBehind { answered_at: now },
-            Standing::Serving | Standing::Rejoining { .. } => *self,
+            Standing::Serving | Standing::Resyncing { .. } => *self,
         };
     }
 
@@ -55,15 +55,15 @@ impl Standing {
         let is_current = seen.session == SessionState::Current;
         *self = match *self {
             Standing::Serving => Standing::Serving,
-            Standing::Rejoining { .. } if has_stalled => Standing::rejoining(now),
-            Standing::Rejoining { began, contact_at } => {
+            Standing::Resyncing { .. } if has_stalled => Standing::resyncing(now),
+            Standing::Resyncing { began, contact_at } => {
                 // Only a server can tell a broker that its incarnation has ended.
                 let is_registering = seen.incarnation.is_none();
                 let has_contact = is_registering || seen.session != SessionState::Disconnected;
                 let contact_at = if has_contact { now } else { contact_at };
-                let has_failed = now >= contact_at + HOLD_MAX - TICK || now >= began + REJOIN_MAX;
+                let has_failed = now >= contact_at + HOLD_MAX - TICK || now >= began + RESYNC_MAX;
                 match (has_failed, is_current) {
-                    (false, _) => Standing::Rejoining { began, contact_at },
+                    (false, _) => Standing::Resyncing { began, contact_at },
                     (true, false) => Standing::LeftBehind { answered_at: now },
                     (true, true) => Standing::Serving,
                 }

@@ -3,7 +3,7 @@ use bellwether_protocol::ids::Incarnation;
 use super::standing::RETURN_AFTER;
 use super::*;
 
-mod rejoin;
+mod resync;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 

@@ -32,7 +32,7 @@ use crate::Service;
 const PARKED_BYTES_MAX: usize = 256 * 1024;
 
 /// How long publishes wait at the routing gate before their client is sent to another broker. A
-/// single hold is shorter, unless the broker must rejoin.
+/// single hold is shorter, unless the broker must resync.
 const ROUTING_GATE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The publishing state of a connection, beside its `Publisher`.

@@ -23,7 +23,7 @@ impl Broker {
     }
 
     /// Asserts that it keeps its clients, routes nothing and delays no declaration for `time`.
-    fn rejoins_for(&mut self, time: Duration) {
+    fn resyncs_for(&mut self, time: Duration) {
         let until = self.now + time;
         while self.now < until {
             self.tick();
@@ -40,14 +40,14 @@ impl Broker {
 #[test]
 fn broker_keeps_its_clients_through_a_slow_registration_and_a_long_read() {
     let mut broker = woken();
-    broker.rejoins_for(Duration::from_secs(2));
+    broker.resyncs_for(Duration::from_secs(2));
     broker.learns_of_expiry();
     // Its peers drop the connections of an ended incarnation.
     broker.seen.has_heard_peer = false;
-    broker.rejoins_for(Duration::from_secs(10));
+    broker.resyncs_for(Duration::from_secs(10));
     broker.registers();
     broker.seen.has_heard_peer = true;
-    broker.rejoins_for(Duration::from_secs(15));
+    broker.resyncs_for(Duration::from_secs(15));
     broker.seen.session = SessionState::Current;
     broker.tick();
     broker.freshness.on_caught_up(broker.now);
@@ -56,10 +56,10 @@ fn broker_keeps_its_clients_through_a_slow_registration_and_a_long_read() {
 
 /// A declaration may have skipped the broker after the last read of its tree.
 #[test]
-fn only_a_catch_up_from_after_the_read_ends_the_rejoin() {
+fn only_a_catch_up_from_after_the_read_ends_the_resync() {
     let mut broker = woken();
     broker.registers();
-    broker.rejoins_for(2 * HOLD_MAX);
+    broker.resyncs_for(2 * HOLD_MAX);
     let while_starting = broker.now;
     broker.freshness.on_caught_up(while_starting);
     broker.seen.session = SessionState::Current;
@@ -74,7 +74,7 @@ fn only_a_catch_up_from_after_the_read_ends_the_rejoin() {
 }
 
 #[test]
-fn broker_rejoins_without_a_report_once_the_coordinator_has_told_it() {
+fn broker_resyncs_without_a_report_once_the_coordinator_has_told_it() {
     for tell in [Broker::learns_of_expiry, Broker::registers] {
         let mut broker = Broker::disconnected();
         broker.stall();
@@ -95,15 +95,15 @@ fn end_of_a_session_without_a_gap_holds_nothing() {
 #[test]
 fn broker_is_left_behind_if_the_coordinator_does_not_answer_for_three_seconds() {
     let mut unreachable = woken();
-    unreachable.rejoins_for(HOLD_MAX - 2 * TICK);
+    unreachable.resyncs_for(HOLD_MAX - 2 * TICK);
     unreachable.tick();
     assert!(unreachable.is_left_behind());
 
     let mut cut = woken();
     cut.registers();
-    cut.rejoins_for(2 * HOLD_MAX);
+    cut.resyncs_for(2 * HOLD_MAX);
     cut.seen.session = SessionState::Disconnected;
-    cut.rejoins_for(HOLD_MAX - 2 * TICK);
+    cut.resyncs_for(HOLD_MAX - 2 * TICK);
     cut.tick();
     assert!(cut.is_left_behind());
 }
@@ -112,7 +112,7 @@ fn broker_is_left_behind_if_the_coordinator_does_not_answer_for_three_seconds() 
 fn broker_is_left_behind_if_it_has_not_read_the_tree_after_thirty_seconds() {
     let mut broker = woken();
     broker.registers();
-    broker.rejoins_for(Duration::from_secs(30) - TICK);
+    broker.resyncs_for(Duration::from_secs(30) - TICK);
     broker.tick();
     assert!(broker.is_left_behind());
 }
@@ -129,5 +129,5 @@ fn broker_that_has_read_the_tree_routes_after_thirty_seconds_without_a_catch_up(
 fn second_stall_does_not_count_as_silence_of_the_coordinator() {
     let mut broker = woken();
     broker.stall();
-    broker.rejoins_for(HOLD_MAX - 2 * TICK);
+    broker.resyncs_for(HOLD_MAX - 2 * TICK);
 }
