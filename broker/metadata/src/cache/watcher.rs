@@ -5,6 +5,7 @@
 
 mod full_read;
 mod policy_pairs;
+mod read_size;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use self::read_size::ReadSize;
 use super::announced::AnnouncedQueues;
 use super::feed::{Feed, publish};
 use super::own_write::OwnWrite;
@@ -28,10 +30,6 @@ use super::tree::Changes;
 use super::users::publish_users;
 use super::{Command, Shared};
 use crate::session::IncarnationSession;
-
-/// Documents per pipelined read. New changes are handled between two reads, which takes up to five
-/// round trips while queues elect their leaders.
-const READS_MAX: usize = 4_096;
 
 /// Documents that are applied under one lock of the tree, for which publishes wait.
 const APPLIES_MAX: usize = 1_024;
@@ -47,6 +45,7 @@ pub(super) struct Watcher {
     commands: mpsc::Receiver<Command>,
     feed: Feed,
     pending: PendingReads,
+    read_size: ReadSize,
     /// Bounded by the number of declarations in flight.
     own_writes: Vec<(OwnWrite, oneshot::Sender<()>)>,
     announced: AnnouncedQueues,
@@ -71,6 +70,7 @@ impl Watcher {
             commands,
             feed,
             pending: PendingReads::default(),
+            read_size: ReadSize::default(),
             own_writes: Vec::new(),
             announced: AnnouncedQueues::default(),
             needs_full_read: true,
@@ -307,10 +307,11 @@ impl Watcher {
             if !rereads.is_empty() {
                 self.reread(session, events, rereads.into_iter().collect()).await?;
             }
+            let documents = self.read_size.documents();
             if left > 0 {
-                self.read_pending(session).await?;
+                self.read_pending(session, documents).await?;
             }
-            left = left.saturating_sub(READS_MAX);
+            left = left.saturating_sub(documents);
             self.apply_inputs(session, events).await?;
             if left == 0 {
                 return Ok(refreshed);
@@ -356,8 +357,12 @@ impl Watcher {
         Ok(())
     }
 
-    async fn read_pending(&mut self, session: &Arc<dyn Coordinator>) -> Result<(), ReadError> {
-        let mut batch = self.pending.take_due(READS_MAX, Instant::now());
+    async fn read_pending(
+        &mut self,
+        session: &Arc<dyn Coordinator>,
+        documents: usize,
+    ) -> Result<(), ReadError> {
+        let mut batch = self.pending.take_due(documents, Instant::now());
         // States first, brokers second: a broker's absence is meaningful only for states read
         // earlier.
         batch.sort_by_key(|path| matches!(paths::parse(path), Some(PathKind::LiveBroker(_))));
@@ -374,8 +379,7 @@ impl Watcher {
         let begun = std::time::Instant::now();
         let (pairs, paths) = self.read_policy_pairs(session, paths).await?;
         let paths = &*paths;
-        let mut documents =
-            if paths.is_empty() { Vec::new() } else { session.read_many(paths).await? };
+        let mut documents = self.fetch(session, paths).await?;
         if self.would_remove_live_log(paths, &documents) {
             session.sync().await?;
             documents = session.read_many(paths).await?;
@@ -400,6 +404,24 @@ impl Watcher {
         // Publish before anything that can fail or block, so that revoked permissions end at once.
         publish_users(&self.shared);
         self.propagate(session, changes, synced).await
+    }
+
+    /// Reads `paths`, and adapts the size of later reads to the time that it took.
+    async fn fetch(
+        &mut self,
+        session: &Arc<dyn Coordinator>,
+        paths: &[Path],
+    ) -> Result<Vec<Option<Document>>, ReadError> {
+        if paths.is_empty() {
+            return Ok(Vec::new());
+        }
+        let begun = Instant::now();
+        let documents = session.read_many(paths).await;
+        match &documents {
+            Ok(_) => self.read_size.on_read(paths.len(), begun.elapsed()),
+            Err(_) => self.read_size.on_failure(paths.len()),
+        }
+        documents
     }
 
     /// Whether the documents lack the definition of a local ephemeral queue that this broker is not
@@ -448,7 +470,7 @@ impl Watcher {
         changes: &mut Changes,
     ) -> Result<(), ReadError> {
         let missing: Vec<QueueId> = changes.missing.iter().copied().collect();
-        for ids in missing.chunks(READS_MAX) {
+        for ids in missing.chunks(self.read_size.documents()) {
             let paths: Vec<Path> = ids.iter().map(|id| paths::deleted(*id)).collect();
             let tombstones = session.read_many(&paths).await?;
             let mut tree = self.shared.tree_mut();
@@ -534,7 +556,7 @@ impl Watcher {
         queues: &[QueueId],
     ) -> Result<(), ReadError> {
         session.sync().await?;
-        for queues in queues.chunks(READS_MAX / 2) {
+        for queues in queues.chunks(self.read_size.documents() / 2) {
             let paths: Vec<Path> =
                 queues.iter().flat_map(|id| [paths::queue(*id), paths::queue_state(*id)]).collect();
             self.read(session, &paths, true).await?;

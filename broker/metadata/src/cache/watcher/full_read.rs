@@ -9,7 +9,7 @@ use bellwether_coordinator::paths::{self, PathKind};
 use futures::future::try_join_all;
 use tracing::debug;
 
-use super::{Events, READS_MAX, Watcher};
+use super::{Events, Watcher};
 use crate::cache::tree::existence_path;
 
 /// Child lists per pipelined read: all buckets of one directory.
@@ -81,6 +81,7 @@ impl Watcher {
         );
         self.read_unlisted(session, events, &listed).await?;
         self.feed.finish_full_read();
+        self.read_size.on_full_read();
         self.feed.send_live_brokers(&self.shared).await;
         self.shared.complete.store(true, Ordering::Release);
         // Wake the tasks that wait for the initial load, even if the cluster is empty.
@@ -130,7 +131,10 @@ impl Watcher {
         paths: Vec<Path>,
         listed: &mut HashSet<Path>,
     ) -> Result<(), ReadError> {
-        for piece in paths.chunks(READS_MAX) {
+        let mut unread = paths.as_slice();
+        while !unread.is_empty() {
+            let (piece, rest) = unread.split_at(unread.len().min(self.read_size.documents()));
+            unread = rest;
             self.read(session, piece, true).await?;
             self.serve_declarations(session, events).await?;
         }
