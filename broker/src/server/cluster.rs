@@ -101,8 +101,9 @@ pub(super) fn start(
     let dialer = Dialer::new(config.id, peers.clone(), config.timing.session_timeout);
     let relay = Relay::new(catalog.clone(), dialer.clone(), metrics.clone(), stop.clone());
     if !config.standalone {
-        let health = process.health.clone();
-        process.spawn_until_stop(relay.clone().track_freshness(catalog, probes.clone(), health));
+        let (contact, health) = (joined.contact.clone(), process.health.clone());
+        let tracking = relay.clone().track_freshness(catalog, probes.clone(), contact, health);
+        process.spawn_until_stop(tracking);
         process.spawn_until_stop(relay.clone().watch_for_stalls());
     }
     let balancer = Balancer::new(

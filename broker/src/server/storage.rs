@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bellwether_cluster::config::BrokerConfig;
-use bellwether_cluster::membership::session::Timed;
+use bellwether_cluster::membership::session::{Contact, Timed};
 use bellwether_cluster::metadata::copy::{Counted, MetadataCopy};
 use bellwether_coordinator::coordinator::{Connector, Coordinator};
 use bellwether_journal::{Journal, JournalConfig, NewerFormat, OpenError, RecoveredLog};
@@ -36,6 +36,7 @@ pub(super) struct Joined {
     pub cluster: ClusterId,
     pub store: StoreId,
     pub connector: Arc<dyn Connector>,
+    pub contact: Arc<Contact>,
     /// The first coordinator session.
     pub coordinator: Arc<dyn Coordinator>,
     pub copy: Arc<MetadataCopy>,
@@ -56,7 +57,9 @@ pub(super) async fn open(
     let copy = joining::open_copy(&journal, metadata_secret).await?;
     let opening = coordination.open(config, (&journal, &recovered[..]), &copy);
     let (connector, mut store_failure) = opening.await?;
-    let connector: Arc<dyn Connector> = Arc::new(Timed::new(connector, process.metrics.clone()));
+    let contact = Arc::new(Contact::default());
+    let timed = Timed::new(connector, process.metrics.clone(), contact.clone());
+    let connector: Arc<dyn Connector> = Arc::new(timed);
     let connector: Arc<dyn Connector> = Arc::new(Counted { inner: connector, copy: copy.clone() });
     let logs = (&journal, &mut recovered[..]);
     let health = process.health.clone();
@@ -77,7 +80,7 @@ pub(super) async fn open(
         broker = config.id.0, %cluster, %store, queues = recovered.len(), took_ms,
         "the journal is open"
     );
-    let joined = Joined { cluster, store, connector, coordinator, copy };
+    let joined = Joined { cluster, store, connector, contact, coordinator, copy };
     Ok(Some(Storage { journal, recovered, joined, store_failure }))
 }
 

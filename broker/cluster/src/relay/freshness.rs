@@ -19,12 +19,19 @@ use tracing::{debug, info, warn};
 
 use super::Relay;
 use super::connection::Closure;
+use crate::membership::session::Contact;
 use crate::metadata::Catalog;
 use crate::peers::Probes;
 
 impl Relay {
     /// Runs until it is dropped. Each request has a time limit, which bounds their number.
-    pub async fn track_freshness(self, catalog: Catalog, probes: Arc<Probes>, health: Arc<Health>) {
+    pub async fn track_freshness(
+        self,
+        catalog: Catalog,
+        probes: Arc<Probes>,
+        contact: Arc<Contact>,
+        health: Arc<Health>,
+    ) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut requests = FuturesUnordered::new();
@@ -33,7 +40,7 @@ impl Relay {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    let seen = self.observe(&catalog, &probes);
+                    let seen = self.observe(&catalog, &probes, &contact);
                     let effects = self.freshness().tick(now(), seen);
                     requests.extend(effects.into_iter().map(|it| self.perform(it, &catalog)));
                 }
@@ -42,7 +49,7 @@ impl Relay {
             self.apply_verdict(&catalog, &health);
             let is_resyncing = self.is_resyncing();
             if std::mem::replace(&mut was_resyncing, is_resyncing) != is_resyncing {
-                log_resync(is_resyncing, catalog.is_left_behind());
+                report_resync(is_resyncing, &catalog, &health);
             }
         }
     }
@@ -76,7 +83,7 @@ impl Relay {
         self.inner.freshness.lock()
     }
 
-    fn observe(&self, catalog: &Catalog, probes: &Probes) -> Observation {
+    fn observe(&self, catalog: &Catalog, probes: &Probes, contact: &Contact) -> Observation {
         let session = if !catalog.is_connected() {
             SessionState::Disconnected
         } else if catalog.is_up_to_date() && catalog.lists_own_incarnation() {
@@ -87,6 +94,7 @@ impl Relay {
         Observation {
             peers: self.inner.leaders.cluster.other_brokers(),
             has_heard_peer: probes.take_has_heard_peer(),
+            has_coordinator_answered: contact.take_has_answered(),
             has_held_publish: catalog.routing_gate().take_has_held_publish(),
             has_started: catalog.is_complete(),
             incarnation: catalog.incarnation(),
@@ -172,13 +180,17 @@ impl Relay {
     }
 }
 
-fn log_resync(is_resyncing: bool, is_left_behind: bool) {
+fn report_resync(is_resyncing: bool, catalog: &Catalog, health: &Health) {
     if is_resyncing {
         warn!(
             "this broker's coordinator session ended while it was frozen or cut off; holding \
              publishes until it has registered again and read the metadata"
         );
-    } else if !is_left_behind {
+        health.raise(HealthIssue::Resyncing);
+        return;
+    }
+    health.clear(&HealthIssue::Resyncing);
+    if !catalog.is_left_behind() {
         info!("this broker has resynced, and routes publishes again");
     }
 }

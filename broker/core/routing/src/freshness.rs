@@ -70,6 +70,8 @@ pub struct Observation {
     pub peers: Vec<BrokerIncarnation>,
     /// Data has arrived from a peer since the last tick.
     pub has_heard_peer: bool,
+    /// The coordinator has answered any request since the last tick, also of a registration.
+    pub has_coordinator_answered: bool,
     /// A publish has been held since the last tick.
     pub has_held_publish: bool,
     /// The cache has been loaded at least once.

@@ -27,6 +27,8 @@ pub enum HealthIssue {
     PeerTooOld,
     /// The broker cannot reach the coordinator, and its peers have gone on without it.
     LeftBehind,
+    /// The broker holds publishes while it replaces a session that ended during a stall.
+    Resyncing,
     /// The replicas assigned to this broker have not all been in sync since it started. Clients may
     /// connect, but a rolling restart must wait for this to clear.
     CatchingUp,
@@ -53,6 +55,7 @@ impl HealthIssue {
             | HealthIssue::Stray
             | HealthIssue::PeerTooOld
             | HealthIssue::LeftBehind
+            | HealthIssue::Resyncing
             | HealthIssue::CatchingUp
             | HealthIssue::DiskFull
             | HealthIssue::DiskStalls => false,
@@ -91,6 +94,9 @@ HealthIssue::Importing => f.write_str("starting: the definitions are not importe
             HealthIssue::LeftBehind => f.write_str(
                 "left behind: this broker cannot reach the coordinator, and its peers have gone on \
                  without it; check its network path to ZooKeeper",
+            ),
+            HealthIssue::Resyncing => f.write_str(
+                "resyncing: this broker holds publishes until it has read the metadata again",
             ),
             HealthIssue::CatchingUp => f.write_str(
                 "catching up: the replicas on this broker have not been in sync since it started",

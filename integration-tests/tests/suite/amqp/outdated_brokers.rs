@@ -211,12 +211,7 @@ async fn woken_broker_far_from_zookeeper_keeps_its_clients_and_delays_no_policy(
     cluster.freeze_until_expired(stalled, leader).await?;
     cluster.network()?.delay_zookeeper(stalled, Duration::from_millis(125));
     cluster.broker(stalled).resume()?;
-    let woken = cluster.broker(stalled);
-    eventually("the broker resyncs", TIMEOUT, async || {
-        ensure!(woken.logged()?.contains("holding publishes until"), "it does not");
-        Ok(())
-    })
-    .await?;
+    cluster.broker(stalled).turns_clients_away("resyncing").await?;
     service.bind("events", QUEUE, "paid").await?;
     // A policy names no document, so a broker that served would first finish reading the tree.
     run_through(&cluster.broker(leader).address(), "policy set day orders --message-ttl 1d")
@@ -226,7 +221,7 @@ async fn woken_broker_far_from_zookeeper_keeps_its_clients_and_delays_no_policy(
     publish(&mut publisher, "events", "paid", "routed").await?;
     assert_eq!(get(&mut service, QUEUE).await?.as_deref(), Some("routed"));
     assert!(!cluster.broker(stalled).logged()?.contains("closing its client connections"));
-    Ok(())
+    cluster.broker(stalled).ready().await
 }
 
 #[tokio::test(flavor = "multi_thread")]

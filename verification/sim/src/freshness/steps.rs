@@ -100,11 +100,12 @@ impl World {
             Some(_) if self.is_current(at) && is_listed => SessionState::Current,
             Some(_) => SessionState::Reading,
         };
-        let peers = self.peers(at);
+        let (peers, has_contact) = (self.peers(at), self.has_contact(at));
         let broker = &mut self.brokers[at];
         let seen = Observation {
             peers,
             has_heard_peer: std::mem::take(&mut broker.has_heard_peer),
+            has_coordinator_answered: has_contact,
             has_held_publish: std::mem::take(&mut broker.has_held_publish),
             has_started: true,
             incarnation: broker.registers_at.is_none().then_some(broker.life),

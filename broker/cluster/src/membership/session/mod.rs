@@ -2,6 +2,7 @@
 //! once its previous registration is gone, and starts a new incarnation when the ensemble expires
 //! the session.
 
+mod contact;
 mod copy_check;
 mod loss_guard;
 mod registration;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use bellwether_coordinator::coordinator::{ConnectError, Connector, Coordinator, SessionEvent};
 use bellwether_coordinator::records::BrokerRecord;
 use bellwether_protocol::ids::{BrokerIncarnation, ClusterId, Incarnation};
+pub use contact::Contact;
 pub use copy_check::{CopyCheck, Starting};
 pub use loss_guard::LossGuard;
 pub use registration::RegisterError;

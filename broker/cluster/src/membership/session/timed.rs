@@ -1,4 +1,5 @@
-//! A coordinator wrapper that records request latency and failures in the metrics.
+//! A coordinator wrapper that records request latency and failures in the metrics, and each answer
+//! as [`Contact`].
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,17 +12,20 @@ use bellwether_coordinator::coordinator::{
 use bellwether_shard::telemetry::metrics::{Histogram, Metrics};
 use tokio::sync::mpsc;
 
+use super::Contact;
+
 /// Wraps a coordinator or a connector with metrics.
 #[derive(Debug)]
 pub struct Timed<T> {
     inner: T,
     metrics: Arc<Metrics>,
+    contact: Arc<Contact>,
 }
 
 impl<T> Timed<T> {
     #[must_use]
-    pub fn new(inner: T, metrics: Arc<Metrics>) -> Timed<T> {
-        Timed { inner, metrics }
+    pub fn new(inner: T, metrics: Arc<Metrics>, contact: Arc<Contact>) -> Timed<T> {
+        Timed { inner, metrics, contact }
     }
 
     fn read<A>(
@@ -33,6 +37,8 @@ impl<T> Timed<T> {
         histogram.observe(began.elapsed());
         if let Err(ReadError::Unavailable(_)) = answer {
             self.metrics.coordinator_failures.increment();
+        } else {
+            self.contact.note_answer();
         }
         answer
     }
@@ -45,6 +51,8 @@ impl<T> Timed<T> {
         self.metrics.coordinator_writes.observe(began.elapsed());
         if let Err(WriteError::Undecided(_)) = answer {
             self.metrics.coordinator_failures.increment();
+        } else {
+            self.contact.note_answer();
         }
         answer
     }
@@ -62,7 +70,8 @@ impl Connector for Timed<Arc<dyn Connector>> {
 
     async fn connect(&self) -> Result<Arc<dyn Coordinator>, ConnectError> {
         let inner = self.inner.connect().await?;
-        Ok(Arc::new(Timed::new(inner, self.metrics.clone())))
+        self.contact.note_answer();
+        Ok(Arc::new(Timed::new(inner, self.metrics.clone(), self.contact.clone())))
     }
 }
 

@@ -57,9 +57,8 @@ impl Standing {
             Standing::Serving => Standing::Serving,
             Standing::Resyncing { .. } if has_stalled => Standing::resyncing(now),
             Standing::Resyncing { began, contact_at } => {
-                // Only a server can tell a broker that its incarnation has ended.
-                let is_registering = seen.incarnation.is_none();
-                let has_contact = is_registering || seen.session != SessionState::Disconnected;
+                let is_connected = seen.session != SessionState::Disconnected;
+                let has_contact = is_connected || seen.has_coordinator_answered;
                 let contact_at = if has_contact { now } else { contact_at };
                 let has_failed = now >= contact_at + HOLD_MAX - TICK || now >= began + RESYNC_MAX;
                 match (has_failed, is_current) {

@@ -33,6 +33,7 @@ impl Broker {
         let seen = Observation {
             peers: vec![PEER, OTHER],
             has_heard_peer: true,
+            has_coordinator_answered: false,
             has_held_publish: false,
             has_started: true,
             incarnation: Some(broker(1)),

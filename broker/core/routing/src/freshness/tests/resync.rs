@@ -14,12 +14,14 @@ fn woken() -> Broker {
 impl Broker {
     fn learns_of_expiry(&mut self) {
         self.seen.incarnation = None;
+        self.seen.has_coordinator_answered = true;
     }
 
     fn registers(&mut self) {
         self.seen.incarnation =
             Some(BrokerIncarnation { incarnation: Incarnation(2), ..broker(1) });
         self.seen.session = SessionState::Reading;
+        self.seen.has_coordinator_answered = false;
     }
 
     /// Asserts that it keeps its clients, routes nothing and delays no declaration for `time`.
@@ -98,6 +100,14 @@ fn broker_is_left_behind_if_the_coordinator_does_not_answer_for_three_seconds() 
     unreachable.resyncs_for(HOLD_MAX - 2 * TICK);
     unreachable.tick();
     assert!(unreachable.is_left_behind());
+
+    let mut registering = woken();
+    registering.learns_of_expiry();
+    registering.resyncs_for(2 * HOLD_MAX);
+    registering.seen.has_coordinator_answered = false;
+    registering.resyncs_for(HOLD_MAX - 2 * TICK);
+    registering.tick();
+    assert!(registering.is_left_behind());
 
     let mut cut = woken();
     cut.registers();
