@@ -7,7 +7,7 @@
 //!    heard neither the coordinator nor a peer. Only then can it have been skipped as silent.
 //! 3. A broker is *left behind* if its session has ended while its peers go on with the
 //!    coordinator. It sends its clients away, and then no declaration waits for it.
-//! 4. If it learns that during a hold, it *resyncs* instead, for as long as the coordinator answers.
+//! 4. If it learns that during a hold, it *resyncs* instead, while the coordinator answers.
 //!    It holds publishes until it has read the tree and caught up, so no declaration waits for it.
 //! 5. In every other case, a broker routes by its cache.
 //!
