@@ -11,8 +11,8 @@
 #                          release, model searches, benchmarks, rustdoc, doc tests, packages and
 #                          the mutant check
 #   ./test.sh --failed     the failures of the last run again, on that run's binaries
-#   ./test.sh PATTERN      the tests whose names contain PATTERN, in an incremental build of only
-#                          the crates that have such tests
+#   ./test.sh PATTERN      the Rust and Python tests whose names contain PATTERN, in an
+#                          incremental build of only what they need
 #
 # A run goes on after a failure, and ends with the times of its steps and a list of all failures.
 set -euo pipefail
@@ -184,19 +184,41 @@ packages_matching() {
     done | sort --unique
 }
 
+# Prints the Python modules whose own name, or that of a class or a test, contains the pattern.
+python_modules_matching() {
+    local file
+    for file in integration-tests/end-to-end/tests/*/test_*.py; do
+        if [[ "${file#*/end-to-end/tests/}" == *"$1"*.py ]] ||
+            grep --only-matching --extended-regexp '^ +def test\w*|^class \w+' "$file" |
+            awk -v name="$1" 'index($2, name) { found = 1 } END { exit !found }'; then
+            basename --suffix=.py "$file"
+        fi
+    done
+}
+
 matching_tests() {
-    local packages
+    local packages modules status=0
     mapfile -t packages < <(packages_matching "$1")
-    if [ "${#packages[@]}" -eq 0 ]; then
+    mapfile -t modules < <(python_modules_matching "$1")
+    if [ "${#packages[@]}" -eq 0 ] && [ "${#modules[@]}" -eq 0 ]; then
         echo "test.sh: no test or module has a name that contains $1." >&2
         exit 2
     fi
-    if [[ " ${packages[*]} " == *=bellwether-integration-tests\ * ]]; then
+    if [ "${#modules[@]}" -gt 0 ]; then
+        integration-tests/install.sh
+    fi
+    if [ "${#modules[@]}" -gt 0 ] || [[ " ${packages[*]} " == *=bellwether-integration-tests\ * ]]; then
         integration-tests/install.sh --minimal
         cargo build --locked --profile test
         export BELLWETHER_BIN="$target/debug/bellwether"
     fi
-    exec cargo test --locked --no-fail-fast --tests "${packages[@]}" -- "$@"
+    if [ "${#packages[@]}" -gt 0 ]; then
+        cargo test --locked --no-fail-fast --tests "${packages[@]}" -- "$@" || status=$?
+    fi
+    if [ "${#modules[@]}" -gt 0 ]; then
+        integration-tests/end-to-end/run.sh -k "$1" "${modules[@]}" || status=$?
+    fi
+    exit "$status"
 }
 
 tier=short

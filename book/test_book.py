@@ -6,8 +6,8 @@ import unittest
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from browser import Browser
 from harness import eventually
+from harness.browser import Browser
 
 BOOK = Path(os.environ["BOOK"])
 ALERTS = Path(__file__).parents[1] / "deploy/alerts.yml"

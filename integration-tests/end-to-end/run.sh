@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Runs the tests of the HTTP API and the web UI against $BELLWETHER_BIN (default: the release
-# build). Arguments go to unittest: a module such as test_sessions, or -k PATTERN.
+# build). An argument is an area of tests/ such as mqtt, a module such as test_sessions, or one of
+# its tests. `-k PATTERN` selects the tests whose names contain PATTERN.
 # `--topologies --minutes 10` checks random topologies with new seeds instead, and `--ageing`
 # looks for resources that keep rising. `--record-release` writes the fixture of what the binary
-# stores, for test_releases.
+# stores, for test_releases, and `--screenshot` retakes the manual's picture of the web UI.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -41,17 +42,34 @@ if [ "$(cat "$NODE_PATH/versions" 2>/dev/null)" != "${clients[*]}" ]; then
     echo "${clients[*]}" >"$NODE_PATH/versions"
 fi
 
-[ "${1:-}" != --topologies ] || exec python3 -m topologies "${@:2}"
-[ "${1:-}" != --ageing ] || exec python3 -m ageing "${@:2}"
-[ "${1:-}" != --record-release ] || exec python3 -m releases
+[ "${1:-}" != --topologies ] || exec python3 -m harness.topologies "${@:2}"
+[ "${1:-}" != --ageing ] || exec python3 -m harness.ageing "${@:2}"
+[ "${1:-}" != --record-release ] || exec python3 -m harness.releases
+[ "${1:-}" != --screenshot ] || exec python3 -m harness.screenshot
+
+# Prints each argument on a line, with unittest's names for an area or a module.
+qualified() {
+    local previous="" argument file
+    for argument in "$@"; do
+        if [ "$previous" != -k ] && [ -d "tests/$argument" ]; then
+            printf '%s\n' "tests/$argument"/test_*.py | sed 's/\.py$//' | tr / .
+        elif [ "$previous" != -k ] && file="$(compgen -G "tests/*/${argument%%.*}.py")"; then
+            echo "${file%/*}/$argument" | tr / .
+        else
+            printf '%s\n' "$argument"
+        fi
+        previous="$argument"
+    done
+}
 
 # Under ./test.sh, the runner also reports times and failures. A module that hangs is interrupted,
 # and its traceback shows where.
 run_tests() {
-    local runner=unittest
-    [ -z "${TEST_RESULTS:-}" ] || runner=runner
+    local runner=unittest arguments
+    [ -z "${TEST_RESULTS:-}" ] || runner=harness.runner
+    mapfile -t arguments < <(qualified "$@")
     timeout --foreground --signal=INT --kill-after=30 "${TEST_TIME_LIMIT:-25m}" \
-        python3 -m "$runner" "$@"
+        python3 -m "$runner" "${arguments[@]}"
 }
 if [ $# -gt 0 ]; then
     run_tests "$@"
@@ -67,15 +85,15 @@ run_module() {
     rm "$output"
     return "$status"
 }
-export -f run_tests run_module
+export -f qualified run_tests run_module
 
 # The longest modules start first, so that none of them runs alone at the end.
 longest=(test_ageing test_tenant_storage test_message_loss test_backups test_rules
     test_web_ui_cluster test_churn test_web_ui test_topologies test_sign_in test_failover_page
     test_links test_backups_with_links test_stream_migration test_full_tenants test_releases)
 modules() {
-    printf '%s.py\n' "${longest[@]}"
-    printf '%s\n' test_*.py
+    printf '%s\n' "${longest[@]}"
+    basename --suffix=.py tests/*/test_*.py
 }
 # Each test class has its own cluster, and mostly waits.
 modules | awk '!seen[$0]++' |

@@ -1,0 +1,1 @@
+"""Logins, permissions, ports and the admission rules."""

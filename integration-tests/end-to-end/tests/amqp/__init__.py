@@ -1,0 +1,1 @@
+"""AMQP 0-9-1 and AMQP 1.0 clients, and the frameworks built on them."""

@@ -1,0 +1,1 @@
+"""Backups, definitions, and the data of earlier releases."""

@@ -1,0 +1,1 @@
+"""Many features together, and what they leave behind over time."""

@@ -1,0 +1,1 @@
+"""Shovels, federation and the move from RabbitMQ."""

@@ -1,0 +1,1 @@
+"""MQTT devices, their sessions and their retained messages."""

@@ -1,0 +1,1 @@
+"""Work queues: their options, dead letters and what could lose a message."""

@@ -1,0 +1,1 @@
+"""STOMP, and the clients that run in a browser."""

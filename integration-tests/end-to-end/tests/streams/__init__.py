@@ -1,0 +1,1 @@
+"""Streams, partitions and RabbitMQ's stream protocol."""

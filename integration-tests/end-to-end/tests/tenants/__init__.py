@@ -1,0 +1,1 @@
+"""The limits of virtual hosts and users."""
