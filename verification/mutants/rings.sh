@@ -2,7 +2,7 @@
 # what the tests are told; `sim` is the simulator.
 
 # The crates with tests that need nothing but a disk, from the inside out.
-CRATES=(protocol tls net text log routing queue topics replication coordinator journal client shard config metadata cluster admission
+CRATES=(protocol tls net text log routing queue topics replication coordinator journal client telemetry shard config metadata cluster admission
     frontends-{common,gateway,topics,amqp,amqp10,mqtt,stomp,stream,links,native} broker cli fuzz-targets)
 
 # Those of which the tests say little of what they are built of, and take long: tried only where they are changed themselves.

@@ -16,7 +16,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::OffsetRange;
 use bellwether_protocol::names::{QueueName, UserName};
-use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
+use bellwether_telemetry::log_rate_limit::LogRateLimiter;
 use parking_lot::Mutex;
 
 /// The characters of an object's description that are logged. A refused one was never validated.

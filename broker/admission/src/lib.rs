@@ -30,7 +30,7 @@ use bellwether_cluster::config::Limits;
 use bellwether_cluster::metadata::{Catalog, Declarations};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 pub use consume::Reads;
 pub use names::{built_in_exchange, is_reserved, is_retyped, retyped_built_ins};
 pub use ownership::OwnedQueue;

@@ -11,8 +11,8 @@ use bellwether_protocol::message::{
 };
 use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, QueueName, RoutingKey};
 use bellwether_protocol::topic_log::is_topic_log_id;
-use bellwether_shard::telemetry::memory::Pool;
-use bellwether_shard::telemetry::traces::{Parent, Step, Traces};
+use bellwether_telemetry::memory::Pool;
+use bellwether_telemetry::traces::{Parent, Step, Traces};
 use bytes::Bytes;
 use opentelemetry::KeyValue;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_shard::telemetry::memory::{MEMORY_LIMIT_MIN, MEMORY_LIMIT_PERCENT, machine_memory};
+use bellwether_telemetry::memory::{MEMORY_LIMIT_MIN, MEMORY_LIMIT_PERCENT, machine_memory};
 
 use super::{InvalidSetting, KIB, MIB, check_duration, check_range};
 

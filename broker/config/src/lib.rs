@@ -11,7 +11,7 @@ use bellwether_identity::Providers;
 use bellwether_journal::SEGMENT_BYTES_MIN;
 use bellwether_protocol::ids::{BrokerId, ClusterId};
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
-pub use bellwether_shard::telemetry::traces::ratio::Ratio;
+pub use bellwether_telemetry::traces::ratio::Ratio;
 pub use link_hosts::LinkHosts;
 pub use telemetry::TelemetryConfig;
 use tls::Tls;

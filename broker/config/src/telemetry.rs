@@ -1,6 +1,6 @@
 //! Telemetry configuration: per-queue metrics and trace export.
 
-use bellwether_shard::telemetry::traces::ratio::Ratio;
+use bellwether_telemetry::traces::ratio::Ratio;
 
 use crate::{InvalidSetting, check_range};
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bellwether_protocol::ids::{BrokerId, ClusterId};
-use bellwether_shard::telemetry::metrics::{Gauge, Metrics};
+use bellwether_telemetry::metrics::{Gauge, Metrics};
 use bellwether_tls::rustls::{ClientConfig, ServerConfig};
 use bellwether_tls::{
     BrokerName, CertificateInfo, ClientCertificates, Files, Material, ReloadOutcome, Reloadable,

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bellwether_cluster::metadata::Catalog;
 use bellwether_protocol::ids::BrokerId;
-use bellwether_shard::beat;
 use bellwether_shard::cluster_time::{ClusterTime, Timeline};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::beat;
+use bellwether_telemetry::metrics::Metrics;
 use tracing::{info, warn};
 
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -18,7 +18,7 @@ use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::retry_floors::{REPORT_INTERVAL, RetryFloors};
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::Leases;
-use bellwether_shard::telemetry::traces::{Exporter, Traces};
+use bellwether_telemetry::traces::{Exporter, Traces};
 use tokio::sync::watch;
 
 use super::process::Process;

@@ -8,10 +8,10 @@ use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::peers::{Probes, Verdict};
 use bellwether_journal::JournalMetrics;
 use bellwether_replication::{DiskWaits, SlownessLimits};
-use bellwether_shard::beat;
 use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::shard::IoHandles;
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::beat;
+use bellwether_telemetry::metrics::Metrics;
 use tokio::sync::watch;
 use tracing::{info, warn};
 

@@ -10,7 +10,7 @@ use bellwether_journal::JournalMetrics;
 use bellwether_replication::{StallDetector, StallStatus};
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::ShardInput;
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

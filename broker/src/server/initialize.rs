@@ -11,7 +11,7 @@ use bellwether_frontends_gateway::StartHttp;
 use bellwether_frontends_native::{self as native, Service};
 use bellwether_protocol::client::LoginStart;
 use bellwether_protocol::ids::BrokerId;
-use bellwether_shard::telemetry::health::{Health, HealthIssue};
+use bellwether_telemetry::health::{Health, HealthIssue};
 use futures::future::LocalBoxFuture;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;

@@ -16,7 +16,7 @@ use bellwether_journal::{Journal, LogCondition, RecoveredLog};
 use bellwether_protocol::ids::{ClusterId, Member};
 use bellwether_queue::Queue;
 use bellwether_shard::shard::salvage::FORKED_LOG;
-use bellwether_shard::telemetry::health::Health;
+use bellwether_telemetry::health::Health;
 use tokio::sync::watch;
 use tracing::warn;
 use uuid::Uuid;

@@ -6,10 +6,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_shard::beat;
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::ShardInput;
-use bellwether_shard::telemetry::health::{Health, HealthIssue};
+use bellwether_telemetry::beat;
+use bellwether_telemetry::health::{Health, HealthIssue};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};

@@ -37,7 +37,7 @@ use bellwether_cluster::membership::session::{RegisterError, SessionError};
 use bellwether_cluster::monitoring::{Health, HealthIssue};
 use bellwether_journal::{NewerFormat, OpenError};
 use bellwether_shard::shard::Shards;
-use bellwether_shard::telemetry::traces::ExportError;
+use bellwether_telemetry::traces::ExportError;
 use initialize::Hooks;
 use process::Process;
 use shutdown::{drain, record_final_offsets, record_last_set_aside_files, save_copy, shut_down};

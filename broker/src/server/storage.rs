@@ -10,7 +10,7 @@ use bellwether_coordinator::coordinator::{Connector, Coordinator};
 use bellwether_journal::{Journal, JournalConfig, NewerFormat, OpenError, RecoveredLog};
 use bellwether_protocol::ids::{ClusterId, StoreId};
 use bellwether_queue::CHECKPOINT_VERSION;
-use bellwether_shard::telemetry::memory;
+use bellwether_telemetry::memory;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 

@@ -9,9 +9,9 @@ use bellwether_cluster::metadata::Catalog;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::UNUSABLE_REPLICAS_MAX;
 use bellwether_protocol::ids::QueueId;
-use bellwether_shard::beat;
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::ShardInput;
+use bellwether_telemetry::beat;
 use tokio::sync::{oneshot, watch};
 
 use super::announce::Condition;

@@ -21,6 +21,7 @@ const LAYERS: &[&[&str]] = &[
         "codec/stream",
         "shovel",
     ],
+    &["telemetry"],
     &["shard"],
     &["config"],
     &["metadata"],
@@ -100,7 +101,8 @@ fn every_crate_of_the_broker_has_a_layer() {
 #[test]
 fn the_core_and_the_shards_know_no_client_protocol() {
     let layers = LAYERS.concat();
-    for directory in layers.iter().filter(|one| one.starts_with("core/") || **one == "shard") {
+    let is_inner = |one: &&&str| one.starts_with("core/") || ["telemetry", "shard"].contains(*one);
+    for directory in layers.iter().filter(is_inner) {
         for dependency in dependencies_of(directory) {
             assert!(!PROTOCOL_CRATES.contains(&dependency.as_str()), "{directory}: {dependency}");
         }

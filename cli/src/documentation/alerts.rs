@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use bellwether_shard::telemetry::metrics::{Kind, families};
+use bellwether_telemetry::metrics::{Kind, families};
 use serde::Deserialize;
 
 const RULES: &str = include_str!("../../../deploy/alerts.yml");

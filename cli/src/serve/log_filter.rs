@@ -53,6 +53,7 @@ const TARGETS: &[&str] = &[
     "bellwether_migrate",
     "bellwether_shard",
     "bellwether_shovel",
+    "bellwether_telemetry",
     "bellwether_tls",
     "hyper",
     "hyper_util",

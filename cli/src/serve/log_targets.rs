@@ -12,6 +12,7 @@ const BROKER_CRATES: &[&str] = &[
     "bellwether_frontends",
     "bellwether_metadata",
     "bellwether_shard",
+    "bellwether_telemetry",
 ];
 
 /// The names below [`BROKER`], with the paths that they select.
@@ -40,7 +41,7 @@ const MODULES: &[(&str, &str)] = &[
     ("shard", "bellwether_shard::shard"),
     ("stats", "bellwether_cluster::stats"),
     ("stomp", "bellwether_frontends_stomp"),
-    ("telemetry", "bellwether_shard::telemetry"),
+    ("telemetry", "bellwether_telemetry"),
     ("topics", "bellwether_frontends_topics"),
     ("server", "bellwether_broker::server"),
 ];

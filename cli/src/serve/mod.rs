@@ -33,7 +33,7 @@ use bellwether_broker::{Coordination, Hooks};
 use bellwether_cluster::config::reload::LiveConfig;
 use bellwether_cluster::config::{Addresses, BrokerConfig, Listeners};
 use bellwether_protocol::ids::BrokerId;
-use bellwether_shard::telemetry::health::Health;
+use bellwether_telemetry::health::Health;
 use clap::{ArgMatches, Args};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -112,8 +112,7 @@ pub async fn run(
         return Ok(());
     }
     if args.print_metrics {
-        std::io::stdout()
-            .write_all(bellwether_shard::telemetry::metrics::reference().as_bytes())?;
+        std::io::stdout().write_all(bellwether_telemetry::metrics::reference().as_bytes())?;
         return Ok(());
     }
     let log = logs::start(args.settings.log_format, args.settings.log.as_deref())?;

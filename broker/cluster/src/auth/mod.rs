@@ -27,7 +27,7 @@ pub use bellwether_metadata::users::{
     self, Deletions, Outside, OutsideCredentials, User, Users, VerifiedPassword, being_deleted,
 };
 use bellwether_protocol::names::UserName;
-use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
+use bellwether_telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_tls::CertificateIdentity;
 pub use delegation::Delegation;
 pub use guest::remote_guest_refusal;

@@ -26,7 +26,7 @@ use bellwether_protocol::client::MoveProgress;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_shard::publish::ShardPort;
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 use tokio::sync::{Mutex, watch};
 
 use self::figures::Figures;

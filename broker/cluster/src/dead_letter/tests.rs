@@ -19,8 +19,8 @@ use bellwether_shard::publish::{Dispatch, LeaderLookup, LeaderTerm, Leadership, 
 use bellwether_shard::shard::dead_letter_port::{
     Obstacle, SourceQueue, TransferRequest, TransferResult,
 };
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::metrics::Metrics;
 
 use super::batches::build_batches;
 use super::moved::MoveTarget;

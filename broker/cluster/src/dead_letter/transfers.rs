@@ -13,7 +13,7 @@ use bellwether_shard::publish::{Dispatch, LeaderLookup, Leadership, RunLimit};
 use bellwether_shard::shard::dead_letter_port::{
     Obstacle, TransferRequest, TransferResult, Unfinished,
 };
-use bellwether_shard::telemetry::memory::MemoryCharge;
+use bellwether_telemetry::memory::MemoryCharge;
 
 use super::attempt::Attempt;
 use super::batches::{OutgoingBatch, build_batches};

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::ErrorBody;
 use bellwether_shard::inline_task::InlineTask;
-use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::log_rate_limit::LogRateLimiter;
+use bellwether_telemetry::metrics::Metrics;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 use bellwether_tls::tokio_rustls::TlsAcceptor;
 use bellwether_tls::tokio_rustls::server::TlsStream;
 use bellwether_tls::{CertificateIdentity, Side, TLS_FIRST_BYTE, explain};

@@ -14,7 +14,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-pub use bellwether_shard::telemetry::health::{Health, HealthIssue};
+pub use bellwether_telemetry::health::{Health, HealthIssue};
 use listener::BoundedListener;
 pub use prometheus::render;
 pub use scrape::Scraper;
@@ -132,7 +132,7 @@ fn probe_response(issues: Vec<HealthIssue>) -> (StatusCode, String) {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_shard::telemetry::metrics::Metrics;
+    use bellwether_telemetry::metrics::Metrics;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 

@@ -2,20 +2,18 @@
 
 use std::fmt::{Display, Write as _};
 
-use bellwether_shard::telemetry::memory::{Memory, Pool};
-use bellwether_shard::telemetry::metrics::limits::{self, LIMIT_METRICS};
-use bellwether_shard::telemetry::metrics::links::{self, LINK_METRICS};
-use bellwether_shard::telemetry::metrics::memory::{LIMIT, POOL_METRICS};
-use bellwether_shard::telemetry::metrics::partitions::{GROUP_SUMS, PartitionSums, STREAM_SUMS};
-use bellwether_shard::telemetry::metrics::process;
-use bellwether_shard::telemetry::metrics::queues::{
+use bellwether_telemetry::memory::{Memory, Pool};
+use bellwether_telemetry::metrics::limits::{self, LIMIT_METRICS};
+use bellwether_telemetry::metrics::links::{self, LINK_METRICS};
+use bellwether_telemetry::metrics::memory::{LIMIT, POOL_METRICS};
+use bellwether_telemetry::metrics::partitions::{GROUP_SUMS, PartitionSums, STREAM_SUMS};
+use bellwether_telemetry::metrics::process;
+use bellwether_telemetry::metrics::queues::{
     AGE_METRICS, CURSOR_METRICS, Column, DEDUPLICATION_METRICS, FOLLOWER_METRICS, QUEUE_METRICS,
     QueueSample, STREAM_METRICS, ShardSample, TOTAL_METRICS,
 };
-use bellwether_shard::telemetry::metrics::topics::{self, TOPIC_METRICS};
-use bellwether_shard::telemetry::metrics::{
-    BUCKETS_MICROS, Family, Histogram, Kind, Metric, Metrics,
-};
+use bellwether_telemetry::metrics::topics::{self, TOPIC_METRICS};
+use bellwether_telemetry::metrics::{BUCKETS_MICROS, Family, Histogram, Kind, Metric, Metrics};
 
 /// Renders all metrics. `sample` holds the queue metrics, if the shards provided them.
 #[must_use]
@@ -225,7 +223,7 @@ mod tests {
             text.contains("\nbellwether_memory_pool_bytes{pool=\"client_outboxes\"} 7\n"),
             "{text}"
         );
-        metrics.memory.set_limits(bellwether_shard::telemetry::memory::PoolLimits::split(
+        metrics.memory.set_limits(bellwether_telemetry::memory::PoolLimits::split(
             100 << 20,
             1 << 20,
             3 << 20,

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::ShardInput;
-use bellwether_shard::telemetry::metrics::Metrics;
-use bellwether_shard::telemetry::metrics::queues::{QueueSelection, ShardSample};
+use bellwether_telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::queues::{QueueSelection, ShardSample};
 use tokio::sync::{Mutex, oneshot};
 
 use super::prometheus::render;

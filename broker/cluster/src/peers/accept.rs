@@ -8,7 +8,7 @@ use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::peer::Purpose;
 use bellwether_shard::inline_task::InlineTask;
 use bellwether_shard::shard::input::Side;
-use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
+use bellwether_telemetry::log_rate_limit::LogRateLimiter;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::connection::{ConnectionEnd, PeerConnection};

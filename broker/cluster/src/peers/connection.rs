@@ -9,11 +9,11 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerIncarnation, StoreId};
 use bellwether_protocol::peer::{PeerFrame, PeerHello, WriteBuffer};
 use bellwether_protocol::{CodecError, Frame, FrameCodec};
-use bellwether_shard::beat;
 use bellwether_shard::shard::input::{
     ConnectionId, LeaseGrants, PeerEvent, PublishOrigin, ShardInput, Side,
 };
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::beat;
+use bellwether_telemetry::metrics::Metrics;
 use bytes::BytesMut;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};

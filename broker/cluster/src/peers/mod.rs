@@ -44,8 +44,8 @@ use bellwether_shard::shard::input::{
 };
 use bellwether_shard::shard::pacer::Pacer;
 use bellwether_shard::shard::ports::{FetchGuard, PeerSender, SendOutcome};
-use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::log_rate_limit::SharedLogRateLimiter;
+use bellwether_telemetry::metrics::Metrics;
 pub use connection::idle_timeout;
 use connection::{ConnectionEnd, PeerConnection};
 use dial::{Suspect, Target};

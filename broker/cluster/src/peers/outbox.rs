@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bellwether_protocol::ids::{Epoch, Offset, QueueId};
 use bellwether_protocol::peer::{CHUNK_BYTES_MAX, ForwardResult, PeerFrame};
-use bellwether_shard::telemetry::memory::Pool;
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::Pool;
+use bellwether_telemetry::metrics::Metrics;
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;

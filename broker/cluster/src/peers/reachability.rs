@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation};
 use bellwether_replication::UNREACHABLE_REPORT_INTERVAL;
-use bellwether_shard::beat;
 use bellwether_shard::shard::input::{PeerEvent, Side};
+use bellwether_telemetry::beat;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::dial::DialError;

@@ -12,7 +12,7 @@ use bellwether_protocol::ids::{BrokerIncarnation, Epoch, Offset, QueueId};
 use bellwether_protocol::peer::{PeerFrame, Purpose};
 use bellwether_shard::shard::input::{PeerEvent, ShardInput};
 use bellwether_shard::shard::ports::{NeededFrom, SnapshotPart};
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 use bytes::{Bytes, BytesMut};
 
 use super::Shared;

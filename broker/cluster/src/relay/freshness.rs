@@ -10,7 +10,7 @@ use bellwether_protocol::names::VirtualHost;
 use bellwether_routing::freshness::{
     DECLARATION_WAIT_MAX, Effect, Freshness, Observation, SILENT_PEER_WAIT, SessionState, TICK,
 };
-use bellwether_shard::telemetry::health::{Health, HealthIssue};
+use bellwether_telemetry::health::{Health, HealthIssue};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::MutexGuard;

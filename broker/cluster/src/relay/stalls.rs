@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_shard::beat;
+use bellwether_telemetry::beat;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Relay;

@@ -10,7 +10,7 @@ use bellwether_log::Record;
 use bellwether_protocol::headers::find_header;
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_shard::shard::statistics::{LeaderSample, OldestBatches, StatisticsQuery};
-use bellwether_shard::telemetry::metrics::queues::QueueAges;
+use bellwether_telemetry::metrics::queues::QueueAges;
 use rustc_hash::FxHashMap;
 use tokio::time::timeout;
 use tracing::debug;

@@ -12,9 +12,9 @@ use bellwether_protocol::client::stats::{LimitUse, ReportRequest, StatsRequest, 
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::{UserName, VirtualHost};
-use bellwether_shard::beat;
 use bellwether_shard::shard::statistics::StatisticsQuery;
-use bellwether_shard::telemetry::metrics::limits::HostBytes;
+use bellwether_telemetry::beat;
+use bellwether_telemetry::metrics::limits::HostBytes;
 use futures::future::join_all;
 use tokio::time::sleep;
 

@@ -14,7 +14,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::statistics::{LeaderSample, StatisticsQuery};
-use bellwether_shard::telemetry::metrics::process;
+use bellwether_telemetry::metrics::process;
 use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};

@@ -18,7 +18,7 @@ use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{QueueName, UserName, VirtualHost};
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::ConsumerKey;
-use bellwether_shard::telemetry::metrics::Counter;
+use bellwether_telemetry::metrics::Counter;
 pub use offer::ShedOffer;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

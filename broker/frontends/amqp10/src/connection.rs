@@ -11,7 +11,7 @@ use bellwether_amqp10::condition::{
 };
 use bellwether_amqp10::{Close, Error, Frame, Performative, decode_frame, encode_heartbeat};
 use bellwether_cluster::stats::ShedOffer;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 use tokio::time::timeout;
 use tracing::debug;
 

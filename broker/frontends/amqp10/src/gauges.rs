@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 
 pub(super) struct Gauges {
     metrics: Arc<Metrics>,

@@ -13,7 +13,7 @@ use bellwether_cluster::stats::CountedConnection;
 use bellwether_identity::LoginContext;
 use bellwether_protocol::client::stats::ConnectionStats;
 use bellwether_protocol::names::{UserName, VirtualHost};
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool, Uploader};
+use bellwether_telemetry::memory::{MemoryCharge, Pool, Uploader};
 use bytes::BytesMut;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};

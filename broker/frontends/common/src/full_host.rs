@@ -5,7 +5,7 @@
 use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::names::QueueKind;
-use bellwether_shard::telemetry::overshoot::Overshoot;
+use bellwether_telemetry::overshoot::Overshoot;
 
 use crate::outbound::{Message, Route, Terms};
 use crate::socket::Socket;

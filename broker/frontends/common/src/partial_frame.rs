@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::BrokerConfig;
 use bellwether_protocol::pace::Pace;
-use bellwether_shard::telemetry::memory::{Upload, Uploader};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{Upload, Uploader};
+use bellwether_telemetry::metrics::Metrics;
 
 /// Input beyond this size belongs to the pool for large frames.
 const LARGE_BYTES: u64 = 128 * 1024;
@@ -109,7 +109,7 @@ impl PartialFrame {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_shard::telemetry::memory::{Pool, PoolLimits};
+    use bellwether_telemetry::memory::{Pool, PoolLimits};
 
     use super::*;
     use crate::test_config;

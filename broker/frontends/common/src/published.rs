@@ -1,7 +1,7 @@
 //! Publish counters that are collected per message and added to the broker's metrics per batch, so
 //! that a message touches no shared counter.
 
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 
 /// What was published since the metrics were last updated.
 #[derive(Default)]

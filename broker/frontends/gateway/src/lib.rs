@@ -24,7 +24,7 @@ use bellwether_protocol::client::LoginStart;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ClusterId, Incarnation};
 use bellwether_protocol::names::{UserName, VirtualHost};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 pub use listener::serve;
 pub use outside::OutsideCaller;
 use tokio_util::sync::CancellationToken;

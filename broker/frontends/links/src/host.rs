@@ -8,10 +8,10 @@ use bellwether_coordinator::records::ShovelProgress;
 use bellwether_protocol::client::Component;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::names::VirtualHost;
-use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_shovel::{
     Bookmark, Host, LocalExchange, Progress, QueueEnd, Socket, StoreError, Uri,
 };
+use bellwether_telemetry::metrics::Metrics;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::metrics::Metrics;
 
 const MIB: u64 = 1024 * 1024;
 /// The part of the memory limit for all shares together, and again for the reserve.
@@ -79,7 +79,7 @@ impl Drop for Account {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_shard::telemetry::memory::{MEMORY_LIMIT_MIN, PoolLimits};
+    use bellwether_telemetry::memory::{MEMORY_LIMIT_MIN, PoolLimits};
 
     use super::*;
 

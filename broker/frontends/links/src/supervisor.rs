@@ -9,7 +9,7 @@ use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::stats::LinkDirectory;
 use bellwether_protocol::client::stats::LinkStats;
 use bellwether_protocol::ids::BrokerId;
-use bellwether_shard::beat;
+use bellwether_telemetry::beat;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{sleep, timeout};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bellwether_mqtt::{Encoder, OutgoingPublish, topic};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 use bellwether_topics::{RetainHandling, Subscription, Totals};
 
 use bellwether_frontends_common::Connection;

@@ -22,7 +22,7 @@ use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::{
     ConsumerKey, ConsumerSink, Lease, MessageSelector, ReadPermit, ShardInput,
 };
-use bellwether_shard::telemetry::memory::{PermitWaiter, PlaceInLine};
+use bellwether_telemetry::memory::{PermitWaiter, PlaceInLine};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Service;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bellwether_protocol::client::{DeliveredRun, Settlement};
 use bellwether_protocol::ids::OffsetRange;
 use bellwether_protocol::names::VirtualHost;
-use bellwether_shard::telemetry::held_bytes::HeldBytes;
-use bellwether_shard::telemetry::metrics::limits::LimitSamples;
-use bellwether_shard::telemetry::overshoot::Overshoot;
+use bellwether_telemetry::held_bytes::HeldBytes;
+use bellwether_telemetry::metrics::limits::LimitSamples;
+use bellwether_telemetry::overshoot::Overshoot;
 
 /// Further acks earn nothing until earlier ones are committed.
 const UNCOMMITTED_RANGES_MAX: usize = 4096;

@@ -4,7 +4,7 @@ use bellwether_protocol::client::AffectedQueues;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::statistics::StatisticsQuery;
-use bellwether_shard::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 use tokio::sync::oneshot;
 
 use super::Service;

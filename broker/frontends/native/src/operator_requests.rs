@@ -12,7 +12,7 @@ use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_queue::ClockOffsets;
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::ports::SnapshotBatches;
-use bellwether_shard::telemetry::metrics::Gauge;
+use bellwether_telemetry::metrics::Gauge;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

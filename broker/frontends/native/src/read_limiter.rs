@@ -8,10 +8,8 @@ use std::sync::Arc;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::frame::LENGTH_BYTES;
 use bellwether_protocol::pace::Pace;
-use bellwether_shard::telemetry::memory::{
-    MemoryCharge, Pool, UPLOAD_RETRY_INTERVAL, Upload, Uploader,
-};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{MemoryCharge, Pool, UPLOAD_RETRY_INTERVAL, Upload, Uploader};
+use bellwether_telemetry::metrics::Metrics;
 use bytes::BytesMut;
 use tokio::time::{Duration, Instant, sleep_until};
 

@@ -7,7 +7,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::QueueName;
 use bellwether_shard::names::reply;
 use bellwether_shard::shard::input::{ConsumerSink, ShardInput};
-use bellwether_shard::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::session::Session;

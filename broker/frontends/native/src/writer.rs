@@ -16,7 +16,7 @@ use bellwether_protocol::client::{BrokerFrame, Deliver, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{ConsumerHandle, RequestId};
 use bellwether_shard::shard::input::{Lease, ShardInput};
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 use bytes::BytesMut;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Duration, timeout};

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 
 use bellwether_amqp::Exception;
-use bellwether_shard::telemetry::memory::SPARE_ENTRIES_MAX;
 use bellwether_stomp::{Version, encode_receipt};
+use bellwether_telemetry::memory::SPARE_ENTRIES_MAX;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 

@@ -11,8 +11,8 @@ use bellwether_protocol::client::stats::ClientKind;
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::names::QueueKind;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bellwether_stomp::{AckMode, Command, Frame, MessageId};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 use futures::future::{self, FutureExt};
 use parking_lot::Mutex;
 

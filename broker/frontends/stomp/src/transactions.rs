@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bellwether_amqp::Exception;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bellwether_stomp::{Command, Frame};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 use bytes::Bytes;
 
 use super::checked_id;

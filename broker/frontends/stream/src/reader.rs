@@ -13,8 +13,8 @@ use bellwether_protocol::client::{DeliveredRun, Settlement};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::ConsumerHandle;
 use bellwether_protocol::stream::ReadTerms;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bellwether_stream::{ChunkHeader, ChunkWriter};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 
 use crate::chunk::fill;
 use crate::failure::Failure;

@@ -12,8 +12,8 @@ use bellwether_admission::Refusal;
 use bellwether_cluster::stats::ShedOffer;
 use bellwether_frontends_common::{Connection, Ending, Event};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bellwether_stream::{ClientFrame, Code, Entry, Error, Publish, Published, ServerFrame};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

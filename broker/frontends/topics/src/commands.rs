@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Epoch;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 use bellwether_topics::{Answer, Command, CommandWriter, ConnectionId, Content, NodeId, Step};
 use futures::StreamExt;
 use futures::future::{BoxFuture, try_join_all};

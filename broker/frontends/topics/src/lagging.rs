@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bellwether_protocol::error::ErrorBody;
-use bellwether_shard::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 use bellwether_topics::{Command, ConnectionId, End, Event, Limits, Machine, Step};
 
 use super::hub::Hub;

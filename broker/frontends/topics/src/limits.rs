@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::{SessionLimits, file_system_bytes};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_shard::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 use bellwether_topics::{Command, Limits, Rules};
 use futures::future::try_join_all;
 

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 use bellwether_topics::{ConnectionId, End, Event, Inbox, Limits};
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::SessionLimits;
 use bellwether_protocol::ids::BrokerId;
-use bellwether_shard::beat;
-use bellwether_shard::telemetry::memory::Pool;
+use bellwether_telemetry::beat;
+use bellwether_telemetry::memory::Pool;
 
 use super::hub::Hub;
 use super::{Hubs, lagging, limits, offline, quota, steward};

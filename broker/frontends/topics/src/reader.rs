@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::stream::{StreamFilter, StreamPosition};
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 use bellwether_topics::{Command, ConnectionId, Count, Effect, ITEM_BYTES, Limits};
 use tokio::sync::Notify;
 use tokio::time::sleep;

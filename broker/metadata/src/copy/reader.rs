@@ -9,7 +9,7 @@ use bellwether_coordinator::coordinator::{Coordinator, Path, SessionEvent};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::rebuild::copy::{Change, Edits};
 use bellwether_coordinator::rebuild::{RebuildError, listing};
-use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
+use bellwether_telemetry::log_rate_limit::LogRateLimiter;
 use tokio::sync::{mpsc, watch};
 use tracing::info;
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::publish::ShardPort;
 use bellwether_shard::shard::input::{QueueUpdate, ShardInput};
-use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
+use bellwether_telemetry::log_rate_limit::LogRateLimiter;
 use tracing::{error, info};
 
 use super::MetadataCopy;

@@ -62,7 +62,7 @@ use bellwether_config::BrokerConfig;
 use bellwether_coordinator::coordinator::{Document, Path};
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_shard::publish::{PeerPort, ShardPort};
-use bellwether_shard::telemetry::metrics::Counter;
+use bellwether_telemetry::metrics::Counter;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 

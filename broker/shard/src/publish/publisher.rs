@@ -39,7 +39,7 @@ use super::lane::{Part, PartOutcome};
 use super::lanes::Lanes;
 use super::producer::{Producer, range};
 use super::{PublishLimits, confirms};
-use crate::telemetry::traces::Parent;
+use bellwether_telemetry::traces::Parent;
 use outcome_queue::OutcomeQueue;
 pub use output::CreditPolicy;
 use pending_frame::PendingFrame;

@@ -9,7 +9,7 @@ use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_routing::{Route, Targets};
 
-use crate::telemetry::memory::free_if_large;
+use bellwether_telemetry::memory::free_if_large;
 
 /// Maximum cached addresses. The cache is cleared when it is full.
 const ROUTES_MAX: usize = 4_096;

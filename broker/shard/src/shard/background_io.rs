@@ -21,8 +21,8 @@ use super::ports::QueueStateStore;
 use super::request::send_reply;
 use super::set_aside::{SetAside, SetAsideError};
 use crate::shard::pacer::Pacer;
-use crate::telemetry::memory::{MemoryCharge, Pool};
-use crate::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::metrics::Metrics;
 
 /// The purpose of a disk read. A `ticket` identifies the read within its shard.
 #[derive(Clone, Debug, PartialEq, Eq)]

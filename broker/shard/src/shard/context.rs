@@ -29,9 +29,9 @@ use crate::cluster_time::ClusterTime;
 use crate::retry_floors::RetryFloors;
 use crate::routing_gate::RoutingGate;
 use crate::shard::full_sessions::SessionPort;
-use crate::telemetry::log_rate_limit::LogRateLimiter;
-use crate::telemetry::metrics::Metrics;
-use crate::telemetry::traces::Traces;
+use bellwether_telemetry::log_rate_limit::LogRateLimiter;
+use bellwether_telemetry::metrics::Metrics;
+use bellwether_telemetry::traces::Traces;
 
 /// The dependencies shared by all shards.
 pub struct Environment {
@@ -54,7 +54,7 @@ pub struct Environment {
     pub metrics: Arc<Metrics>,
     /// The span exporter, if tracing is enabled.
     pub traces: Option<Traces>,
-    pub health: Arc<crate::telemetry::health::Health>,
+    pub health: Arc<bellwether_telemetry::health::Health>,
 }
 
 /// A publish's token and result.

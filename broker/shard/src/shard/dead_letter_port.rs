@@ -15,7 +15,7 @@ use bellwether_protocol::ids::{Epoch, Offset, QueueId, Seq};
 use bellwether_protocol::message::{Message, MessageBlock};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
-use crate::telemetry::memory::MemoryCharge;
+use bellwether_telemetry::memory::MemoryCharge;
 
 /// The queue that dead letters come from, with its dead-letter exchange.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@ use bellwether_journal::DiskLevel;
 
 use super::log::ReplicatedLog;
 use super::turn::Shard;
-use crate::telemetry::health::HealthIssue;
+use bellwether_telemetry::health::HealthIssue;
 
 impl Shard {
     pub(super) fn poll_disk_space(&mut self) {

@@ -37,7 +37,7 @@ pub use super::lease::{ConnectionId, Lease, LeaseGrants, Leases};
 use super::log::browse::{BrowseRange, BrowseReply, ExportedMessages};
 use super::salvage::{SalvageAnswer, SalvageStep};
 use super::statistics::StatisticsQuery;
-use crate::telemetry::metrics::queues::{QueueSelection, ShardSample};
+use bellwether_telemetry::metrics::queues::{QueueSelection, ShardSample};
 
 /// A request or event for a shard.
 pub enum ShardInput {

@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use bellwether_protocol::ids::QueueId;
 use parking_lot::{RwLock, RwLockWriteGuard};
 
-use crate::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 
 /// The right to write one queue's deliveries in one leader term. It is valid while it is granted
 /// and every other member of the maximal ISR has agreed not to deliver as a successor. Checked

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use tracing::info;
 
-use crate::telemetry::log_rate_limit::BurstLogLimiter;
+use bellwether_telemetry::log_rate_limit::BurstLogLimiter;
 
 /// One rate limiter per kind of event.
 #[derive(Debug, Default)]

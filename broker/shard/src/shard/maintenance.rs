@@ -12,7 +12,7 @@ use super::background_io::{IoCompletion, ReadPurpose};
 use super::guard::Guard;
 use super::turn::Shard;
 use crate::names::QueueKind;
-use crate::telemetry::health::HealthIssue;
+use bellwether_telemetry::health::HealthIssue;
 
 /// The tick interval for queues with time-driven work.
 pub(super) const TICK: Duration = Duration::from_millis(10);

@@ -11,7 +11,7 @@ use bellwether_log::{Record, RemovalReason, SettleKind};
 use bellwether_protocol::ids::QueueId;
 use tracing::{info, warn};
 
-use crate::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 
 /// The time between two totals for one queue and reason.
 const TOTAL_INTERVAL: Duration = Duration::from_secs(30);

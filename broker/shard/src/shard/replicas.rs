@@ -16,7 +16,7 @@ use bellwether_replication::{Event, Identity, LogState, Replica};
 use super::input::{LiveBrokers, QueueUpdate};
 use super::queue::LocalQueue;
 use super::turn::Shard;
-use crate::telemetry::health::HealthIssue;
+use bellwether_telemetry::health::HealthIssue;
 
 /// Whether a replica may have acknowledged records before it is opened.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -23,7 +23,7 @@ use super::request::{Reply, Request, send_reply};
 use super::turn::Shard;
 use crate::names::amqp_producer::is_amqp_producer;
 use crate::names::{QueueKind, reply};
-use crate::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 
 /// Maximum messages per reply queue, including unsettled ones. A reply queue holds only a few.
 const MESSAGES_MAX: u64 = 10_000;

@@ -7,7 +7,7 @@ use super::queue::LocalQueue;
 use super::statistics::deduplication_stats;
 use super::turn::Shard;
 use crate::names::QueueKind;
-use crate::telemetry::metrics::queues::{
+use bellwether_telemetry::metrics::queues::{
     CursorSample, Importance, QueueSample, QueueSelection, ShardSample, cursor_rank,
 };
 

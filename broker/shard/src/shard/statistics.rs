@@ -21,8 +21,8 @@ use super::request::send_reply;
 pub use super::service::ConsumerSample;
 use super::turn::Shard;
 use crate::names::QueueKind;
-use crate::telemetry::metrics::limits::HostBytes;
-use crate::telemetry::metrics::queues::QueueCounters;
+use bellwether_telemetry::metrics::limits::HostBytes;
+use bellwether_telemetry::metrics::queues::QueueCounters;
 
 /// The offsets that [`OldestBatches`] covers at most.
 const OLDEST_OFFSETS_MAX: u64 = 4_096;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bellwether_log::StepAddress;
 use bellwether_protocol::message::MessageBlock;
 
-use crate::telemetry::metrics::Metrics;
-use crate::telemetry::overshoot::Overshoot;
+use bellwether_telemetry::metrics::Metrics;
+use bellwether_telemetry::overshoot::Overshoot;
 
 /// What a step adds to its ack.
 pub struct StepInput {

@@ -12,8 +12,8 @@ use super::background_io::IoCompletion;
 use super::input::ShardInput;
 use super::maintenance::TICK;
 use super::turn::{Shard, WakeReason};
-use crate::beat;
 use crate::inline_task::{PollTime, Woken};
+use bellwether_telemetry::beat;
 
 /// Maximum inputs per turn. Their appends share one write and one stream frame (group commit).
 const TURN_INPUTS_MAX: usize = 256;

@@ -27,8 +27,8 @@ use bellwether_shard::shard::input::{
 use bellwether_shard::shard::{
     Environment, Guards, IoCompletion, ReadPurpose, Shard, WakeReason, WaveThreshold,
 };
-use bellwether_shard::telemetry::health::Health;
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::health::Health;
+use bellwether_telemetry::metrics::Metrics;
 use tokio::sync::oneshot;
 
 use super::clients::{Consumer, Origin};

@@ -17,7 +17,7 @@ use bellwether_shard::shard::input::{
     AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, Lease, ShardInput,
 };
 use bellwether_shard::shard::step::{StepInput, StepMessages};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;

@@ -33,7 +33,7 @@ pub use self::delivery_gate::{DeliveryGate, GateOwner, ReadCheck};
 use self::rabbitmq::DEFAULT_EXCHANGE;
 pub use self::topics::names_sparkplug_namespace;
 use super::User;
-use bellwether_shard::telemetry::memory::free_if_large;
+use bellwether_telemetry::memory::free_if_large;
 
 use super::users::PermissionPatterns;
 

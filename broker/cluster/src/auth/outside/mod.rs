@@ -18,7 +18,7 @@ use bellwether_identity::{
     LOOK_UPS_MAX, LoginContext, LoginError, ProviderKind, Providers, TOKEN_BYTES_MAX, is_token,
 };
 use bellwether_protocol::names::UserName;
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};

@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::metrics::Metrics;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant};
@@ -381,7 +381,7 @@ mod tests {
     #[test]
     fn tls_handshake_is_charged_more_memory_and_a_full_pool_refuses_connections() {
         let metrics: Arc<Metrics> = Arc::default();
-        metrics.memory.set_limits(bellwether_shard::telemetry::memory::PoolLimits::split(
+        metrics.memory.set_limits(bellwether_telemetry::memory::PoolLimits::split(
             96 << 20,
             1 << 20,
             1 << 20,

@@ -9,8 +9,8 @@ use bellwether_coordinator::coordinator::Coordinator;
 use bellwether_coordinator::state_loss;
 use bellwether_protocol::ids::{BrokerId, ClusterId, QueueId};
 use bellwether_shard::names::QueueKind;
-use bellwether_shard::telemetry::health::{Health, HealthIssue};
-use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
+use bellwether_telemetry::health::{Health, HealthIssue};
+use bellwether_telemetry::log_rate_limit::LogRateLimiter;
 use tracing::{error, info, warn};
 
 use super::copy_check::CopyCheck;

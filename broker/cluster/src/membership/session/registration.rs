@@ -13,7 +13,7 @@ use bellwether_coordinator::records::{
 use bellwether_coordinator::tombstone::registered;
 use bellwether_coordinator::users::LoginRecord;
 use bellwether_protocol::ids::{BrokerId, BrokerIncarnation, ClusterId, StoreId};
-use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
+use bellwether_telemetry::log_rate_limit::LogRateLimiter;
 use tracing::{info, warn};
 use uuid::Uuid;
 

@@ -9,7 +9,7 @@ use bellwether_coordinator::coordinator::{
     ConnectError, Connector, Coordinator, Document, Path, ReadError, ServerStates, SessionEvent,
     SessionInfo, Version, Write, WriteError,
 };
-use bellwether_shard::telemetry::metrics::{Histogram, Metrics};
+use bellwether_telemetry::metrics::{Histogram, Metrics};
 use tokio::sync::mpsc;
 
 use super::Contact;

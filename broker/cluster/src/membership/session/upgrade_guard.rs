@@ -10,8 +10,8 @@ use bellwether_coordinator::rebuild::RebuildError;
 use bellwether_coordinator::records::{
     BrokerRecord, ClusterRecord, FORMAT_PREVIOUS, PREVIOUS_RELEASE,
 };
-use bellwether_shard::telemetry::health::{Health, HealthIssue};
-use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
+use bellwether_telemetry::health::{Health, HealthIssue};
+use bellwether_telemetry::log_rate_limit::LogRateLimiter;
 use tracing::{error, info, warn};
 
 use super::registration::RegisterError;

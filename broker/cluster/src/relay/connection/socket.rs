@@ -12,7 +12,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerIncarnation, ConsumerHandle, RequestId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::{Frame, FrameCodec};
-use bellwether_shard::telemetry::memory::{Memory, Pool};
+use bellwether_telemetry::memory::{Memory, Pool};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout};

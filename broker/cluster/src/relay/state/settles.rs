@@ -7,7 +7,7 @@ use bellwether_protocol::client::{Modification, RequeueCause, SETTLE_RANGES_MAX,
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, OffsetRange};
 use bellwether_queue::merged;
-use bellwether_shard::telemetry::memory::SPARE_ENTRIES_MAX;
+use bellwether_telemetry::memory::SPARE_ENTRIES_MAX;
 use bytes::Bytes;
 
 use super::Output;

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-use bellwether_shard::telemetry::memory::SPARE_ENTRIES_MAX;
+use bellwether_telemetry::memory::SPARE_ENTRIES_MAX;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{InboxBudget, Shared};

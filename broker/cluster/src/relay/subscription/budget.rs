@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use bellwether_protocol::deduplication::may_have_marks;
 use bellwether_protocol::ids::{OffsetRange, QueueId};
-use bellwether_shard::telemetry::metrics::Metrics;
-use bellwether_shard::telemetry::overshoot::Overshoot;
+use bellwether_telemetry::metrics::Metrics;
+use bellwether_telemetry::overshoot::Overshoot;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use bellwether_protocol::deduplication::ReceivedMarks;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::metrics::Metrics;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 

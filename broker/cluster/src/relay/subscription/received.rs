@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::deduplication::ReceivedIds;
 use bellwether_protocol::message::MessageBlock;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::metrics::Metrics;
 use bytes::Bytes;
 
 /// A full record takes about 80 KiB.

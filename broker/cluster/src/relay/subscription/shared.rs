@@ -11,8 +11,8 @@ use bellwether_protocol::ids::{BrokerIncarnation, ConsumerHandle, Epoch, QueueId
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::Closing;
-use bellwether_shard::telemetry::held_bytes::HeldBytes;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::held_bytes::HeldBytes;
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;

@@ -1,7 +1,7 @@
 //! Subscriptions across failovers, and how they end.
 
 use bellwether_protocol::client::Settlement;
-use bellwether_shard::telemetry::memory::{Pool, PoolLimits};
+use bellwether_telemetry::memory::{Pool, PoolLimits};
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_protocol::pace::Pace;
-use bellwether_shard::telemetry::memory::Upload;
+use bellwether_telemetry::memory::Upload;
 
 use crate::connection::Context;
 

@@ -13,7 +13,7 @@ use bellwether_cluster::stats::{Risk, TARGETS_MAX};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::RoutingKey;
 use bellwether_protocol::sent_key;
-use bellwether_shard::telemetry::memory::SPARE_ENTRIES_MAX;
+use bellwether_telemetry::memory::SPARE_ENTRIES_MAX;
 use bytes::Bytes;
 
 use super::Channel;

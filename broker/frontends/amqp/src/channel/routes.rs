@@ -11,7 +11,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_routing::Targets;
 use bellwether_shard::names::ephemeral;
-use bellwether_shard::telemetry::memory::free_if_large;
+use bellwether_telemetry::memory::free_if_large;
 use bytes::Bytes;
 
 use bellwether_frontends_common::errors::{self, exception, not_found, precondition, refused};

@@ -10,7 +10,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{LeaderLookup, Leadership};
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 
 use super::consumers::Outcome;
 use super::publish::Publish;

@@ -12,8 +12,8 @@ use bellwether_cluster::stats::{ClientMeters, ConnectionConsumers, ExchangeCount
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::shard::input::PublishOrigin;
-use bellwether_shard::telemetry::memory::Uploader;
-use bellwether_shard::telemetry::overshoot::Overshoot;
+use bellwether_telemetry::memory::Uploader;
+use bellwether_telemetry::overshoot::Overshoot;
 use bytes::BytesMut;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;

@@ -3,7 +3,7 @@
 //! Publishes that wait for memory count toward the memory alarm. Unless they stayed in the sockets,
 //! enough of them would keep the alarm on forever.
 
-use bellwether_shard::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 use super::Connection;
 

@@ -27,7 +27,7 @@ use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::stats::{CountedConnection, Registration};
 use bellwether_protocol::names::VirtualHost;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool, Uploader};
+use bellwether_telemetry::memory::{MemoryCharge, Pool, Uploader};
 use bytes::{Bytes, BytesMut};
 use close::Ending;
 use context::{Capabilities, Inbox};

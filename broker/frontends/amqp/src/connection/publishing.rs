@@ -3,7 +3,7 @@
 
 use bellwether_amqp::{Exception, Method, ReplyCode};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_shard::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 use super::Connection;
 use bellwether_frontends_common::leaders::Ports;

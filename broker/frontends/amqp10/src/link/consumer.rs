@@ -16,7 +16,7 @@ use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::message::Entry;
 use bellwether_protocol::sent_key;
 use bellwether_shard::names::QueueKind;
-use bellwether_shard::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 use bytes::BytesMut;
 use tokio::time::{Sleep, sleep};
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bellwether_amqp10::condition::{MESSAGE_SIZE_EXCEEDED, RESOURCE_LIMIT_EXCEEDED};
 use bellwether_amqp10::{DeliveryTag, Error, Flow, Transfer};
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 
 use super::attach::Terms;
 use crate::channel::{Channel, still_granted};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_cluster::config::BrokerConfig;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool, Uploader};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{MemoryCharge, Pool, Uploader};
+use bellwether_telemetry::metrics::Metrics;
 use bytes::BytesMut;
 
 use super::{Connection, Ending};

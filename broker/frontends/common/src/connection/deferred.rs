@@ -10,7 +10,7 @@ use bellwether_admission::MessagePermit;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::Properties;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 
 use super::{AtLimit, Connection};
 use crate::outbound::{Message, Route, Terms};

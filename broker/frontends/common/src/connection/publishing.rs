@@ -11,7 +11,7 @@ use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, RoutingKey};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_routing::Route::{ByHeaders, To};
 use bellwether_shard::names::ephemeral;
-use bellwether_shard::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 use bellwether_topics::Address;
 use bytes::Bytes;
 use futures::future::BoxFuture;

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
-use bellwether_shard::telemetry::overshoot::Overshoot;
+use bellwether_telemetry::overshoot::Overshoot;
 
 use super::{Leaders, Open, Outbound, Route};
 

@@ -32,7 +32,7 @@ use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{Dispatch, LeaderTerm, Leadership};
 use bellwether_shard::retry_floors::Generation;
-use bellwether_shard::telemetry::traces::{Parent, Traces};
+use bellwether_telemetry::traces::{Parent, Traces};
 use dead_letters::DEAD_LETTER_TOKENS;
 use dropped::{Dropped, Refusables};
 pub use held::Holder;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bellwether_cluster::relay::InboxBudget;
-use bellwether_shard::telemetry::memory::{ClientOutput, MemoryCharge, Pool};
-use bellwether_shard::telemetry::metrics::{Gauge, Metrics};
+use bellwether_telemetry::memory::{ClientOutput, MemoryCharge, Pool};
+use bellwether_telemetry::metrics::{Gauge, Metrics};
 use bytes::BytesMut;
 
 use crate::topology::Client;

@@ -8,8 +8,8 @@ use std::task::{Context, Poll, ready};
 
 use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::listener::Duplex;
-use bellwether_shard::telemetry::memory::{MemoryCharge, Pool, Uploader};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{MemoryCharge, Pool, Uploader};
+use bellwether_telemetry::metrics::Metrics;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 

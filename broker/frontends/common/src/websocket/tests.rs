@@ -1,6 +1,6 @@
 //! Tests of the upgrade, and of the stream over an in-memory pipe.
 
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::io::DuplexStream;
@@ -75,7 +75,7 @@ impl Protocol for Pairs {
 
 fn pipe(sends_text: bool) -> (DuplexStream, WebSocket, Arc<Metrics>) {
     let ((client, server), metrics) = (tokio::io::duplex(4096), Arc::default());
-    let uploader = bellwether_shard::telemetry::memory::Uploader::new(&metrics);
+    let uploader = bellwether_telemetry::memory::Uploader::new(&metrics);
     let socket = Metered::new(Box::new(server), &metrics, uploader, &test_config());
     (client, WebSocket::new(socket, Arc::new(Pairs), sends_text, 1 << 20), metrics)
 }

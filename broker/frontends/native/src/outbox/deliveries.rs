@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use bellwether_shard::telemetry::memory::ClientOutput;
+use bellwether_telemetry::memory::ClientOutput;
 
 use super::{ClientConsumer, Delivery, Item, Outbox, OutboxState, Pool};
 

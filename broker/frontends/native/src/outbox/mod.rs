@@ -13,8 +13,8 @@ use bellwether_protocol::client::{BrokerFrame, DeliveredRun, Response};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, RequestId};
 use bellwether_shard::shard::input::Lease;
-use bellwether_shard::telemetry::memory::Pool;
-use bellwether_shard::telemetry::metrics::{Counter, Gauge, Metrics};
+use bellwether_telemetry::memory::Pool;
+use bellwether_telemetry::metrics::{Counter, Gauge, Metrics};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 

@@ -19,8 +19,8 @@ use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{
     CachedRoute, CreditPolicy, Dispatch, Dispatcher, RouteCache, RunLimit, Stalled, TracedPublish,
 };
-use bellwether_shard::telemetry::metrics::Metrics;
-use bellwether_shard::telemetry::traces::Parent;
+use bellwether_telemetry::metrics::Metrics;
+use bellwether_telemetry::traces::Parent;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::sender::sender_of;

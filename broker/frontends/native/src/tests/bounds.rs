@@ -3,7 +3,7 @@
 
 use bellwether_cluster::config::Bounds;
 use bellwether_protocol::client::Withheld;
-use bellwether_shard::telemetry::memory::{Pool, PoolLimits, Upload, Uploader};
+use bellwether_telemetry::memory::{Pool, PoolLimits, Upload, Uploader};
 
 use super::*;
 

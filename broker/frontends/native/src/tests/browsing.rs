@@ -4,7 +4,7 @@ use bellwether_log::{Batch, Enqueue, Record};
 use bellwether_protocol::client::{BROWSE_BYTES_MAX, Browse, Browsed};
 use bellwether_queue::BrowsedRun;
 use bellwether_shard::shard::browse::{BrowseRange, BrowseReply, BrowseResult};
-use bellwether_shard::telemetry::memory::{Pool, PoolLimits};
+use bellwether_telemetry::memory::{Pool, PoolLimits};
 
 use super::*;
 

@@ -17,9 +17,9 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::VirtualHost;
-use bellwether_shard::telemetry::metrics::Metrics;
-use bellwether_shard::telemetry::metrics::limits::Stored;
-use bellwether_shard::telemetry::metrics::topics::TopicSample;
+use bellwether_telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::limits::Stored;
+use bellwether_telemetry::metrics::topics::TopicSample;
 use bellwether_topics::Machine;
 use bytes::Bytes;
 use export::Export;

@@ -11,7 +11,7 @@ use bellwether_routing::Targets;
 use super::Publisher;
 use super::producers::no_such_producer;
 use crate::publish::producer::{check_route, range};
-use crate::telemetry::traces::Parent;
+use bellwether_telemetry::traces::Parent;
 
 impl Publisher {
     /// Accepts a frame. `routes` holds its target queues or the routing error.

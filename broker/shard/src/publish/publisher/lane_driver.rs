@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::Publisher;
 use crate::publish::lane::Dispatch;
 use crate::publish::ports::LeaderLookup;
-use crate::telemetry::memory::SPARE_ENTRIES_MAX;
+use bellwether_telemetry::memory::SPARE_ENTRIES_MAX;
 
 impl Publisher {
     /// Undoes an attempt that could not be sent. With `pause` it is retried after a backoff,

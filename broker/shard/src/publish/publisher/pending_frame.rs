@@ -7,7 +7,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ProducerHandle, SeqRange};
 
 use crate::publish::producer::range;
-use crate::telemetry::traces::Parent;
+use bellwether_telemetry::traces::Parent;
 
 #[derive(Debug)]
 pub(super) struct PendingFrame {

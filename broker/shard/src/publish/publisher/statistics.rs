@@ -6,7 +6,7 @@ use bellwether_protocol::error::{ErrorBody, Outcome};
 
 use super::Publisher;
 use super::pending_frame::PendingFrame;
-use crate::telemetry::traces::Parent;
+use bellwether_telemetry::traces::Parent;
 
 /// A completed frame with traced messages: its parent spans, arrival time and result.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use bellwether_replication::Event;
 use super::ReplicatedLog;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
-use crate::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 
 /// What is known about corruption in the local log, until the log is replaced.
 #[derive(Default)]

@@ -5,7 +5,7 @@ use bellwether_protocol::ids::{BrokerIncarnation, Epoch};
 use bellwether_protocol::peer::ReaderTraffic;
 
 use super::ReplicatedLog;
-use crate::telemetry::metrics::queues::QueueCounters;
+use bellwether_telemetry::metrics::queues::QueueCounters;
 
 impl ReplicatedLog {
     /// The followed leader and its epoch, if this replica may serve readers.

@@ -13,8 +13,8 @@ use bellwether_protocol::ids::Offset;
 use bellwether_queue::Queue;
 
 use crate::names::QueueKind;
-use crate::telemetry::memory::{CURSOR_BYTES, MemoryCharge, Pool};
-use crate::telemetry::metrics::Metrics;
+use bellwether_telemetry::memory::{CURSOR_BYTES, MemoryCharge, Pool};
+use bellwether_telemetry::metrics::Metrics;
 
 /// Small queues may together exceed the pool's limit by `1 / MARGIN_DIVISOR`.
 const MARGIN_DIVISOR: u64 = 4;

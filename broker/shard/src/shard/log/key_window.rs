@@ -9,7 +9,7 @@ use bellwether_queue::KeyReport;
 use super::ReplicatedLog;
 use crate::names::QueueKind;
 use crate::shard::context::ShardContext;
-use crate::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 /// A key takes about 18 bytes in a checkpoint, which must fit into a segment with the other state.
 const SEGMENT_BYTES_PER_KEY: u64 = 32;

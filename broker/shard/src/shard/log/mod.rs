@@ -78,7 +78,7 @@ use tokio::sync::oneshot;
 
 use super::background_io::ReadPurpose;
 use super::context::ShardContext;
-use crate::telemetry::metrics::queues::QueueCounters;
+use bellwether_telemetry::metrics::queues::QueueCounters;
 
 /// The reason why a replica must stop, because it would otherwise break a guarantee (G12).
 #[derive(Debug)]

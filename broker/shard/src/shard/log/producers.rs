@@ -11,7 +11,7 @@ use super::ReplicatedLog;
 use crate::retry_floors::KnownFloors;
 use crate::shard::context::ShardContext;
 use crate::shard::dead_letter_port::SourceStatus;
-use crate::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 /// Fewer finished producers are not worth a record, and a queue may always keep this many.
 const PRODUCERS_MIN: usize = 16;

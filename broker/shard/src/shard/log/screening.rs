@@ -15,7 +15,7 @@ use super::{ReplicatedLog, Waiter};
 use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;
 use crate::shard::request::{Reply, send_reply};
-use crate::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 /// Maximum messages of a screened record, whose keys then take 2 MiB. No coalesced publish has as
 /// many, so a publish that is split has exact sequence numbers (G7).

@@ -22,7 +22,7 @@ use bellwether_replication::Event;
 use super::ReplicatedLog;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
-use crate::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 
 /// The time between two probes of one queue, if few replicas are paused.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);

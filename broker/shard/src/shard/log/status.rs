@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::ReplicatedLog;
 use crate::shard::context::ShardContext;
-use crate::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 
 /// Minimum interval between two commit records of one queue.
 const COMMIT_RECORD_INTERVAL: Duration = Duration::from_secs(1);

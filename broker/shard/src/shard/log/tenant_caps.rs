@@ -12,8 +12,8 @@ use bellwether_queue::OwnProducer;
 use super::{ReplicatedLog, retryable_for_amqp};
 use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;
-use crate::telemetry::metrics::limits::Stored;
-use crate::telemetry::overshoot::FullHost;
+use bellwether_telemetry::metrics::limits::Stored;
+use bellwether_telemetry::overshoot::FullHost;
 
 /// A worker may fill a queue with blocked dead letters to this many caps, or to this many bytes.
 const WORKER_CAP_FACTOR: u64 = 3;

@@ -23,7 +23,7 @@ use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
 use crate::shard::lease::Lease;
 use crate::shard::log_bursts::log_in_burst;
-use crate::telemetry::metrics::queues::QueueCounters;
+use bellwether_telemetry::metrics::queues::QueueCounters;
 
 /// The reason given for unknown outcomes.
 const LEADERSHIP_LOST: &str = "its leadership was lost";

@@ -10,7 +10,7 @@ use bellwether_protocol::message::MessageBlock;
 use opentelemetry::KeyValue;
 
 use crate::shard::context::ShardContext;
-use crate::telemetry::traces::{Parent, Step, Traces};
+use bellwether_telemetry::traces::{Parent, Step, Traces};
 
 /// Maximum traced messages tracked per queue and stage. Beyond it, some messages get no spans for
 /// later stages.
@@ -162,7 +162,7 @@ mod tests {
     use opentelemetry::trace::Status;
 
     use super::*;
-    use crate::telemetry::metrics::Metrics;
+    use bellwether_telemetry::metrics::Metrics;
 
     fn parent() -> Parent {
         Parent::parse("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01").unwrap()
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn lost_leadership_ends_open_spans_with_an_error() {
         let (sample, metrics) =
-            (crate::telemetry::traces::ratio::Ratio::ALL, Arc::new(Metrics::default()));
+            (bellwether_telemetry::traces::ratio::Ratio::ALL, Arc::new(Metrics::default()));
         let (traces, mut spans) = Traces::new(sample, metrics);
         let now = Instant::now();
         let mut traced = TracedMessages::default();

@@ -28,7 +28,7 @@ use crate::shard::log::{Fault, ReplicatedLog};
 use crate::shard::relayed::{Relayed, not_relayed_error};
 use crate::shard::request::{Reply, send_reply};
 use crate::shard::service::ConsumerSample;
-use crate::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 /// Maximum bytes that one reader reads in a turn.
 const READ_BYTES_MAX: usize = 1024 * 1024;

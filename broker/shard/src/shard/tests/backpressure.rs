@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::isolation::OutcomeRecorder;
 use super::*;
-use crate::telemetry::memory::{Pool, PoolLimits};
+use bellwether_telemetry::memory::{Pool, PoolLimits};
 
 /// A broker with small memory limits that leads one queue.
 async fn small_broker() -> (World, Arc<Metrics>) {

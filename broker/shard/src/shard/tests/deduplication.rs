@@ -10,7 +10,7 @@ use super::super::input::{PublishOrigin, QueuePublish};
 use super::*;
 use crate::names::QueueKind;
 use crate::shard::dead_letter_port::SourceStatus;
-use crate::telemetry::memory::{MemoryCharge, Pool, PoolLimits};
+use bellwether_telemetry::memory::{MemoryCharge, Pool, PoolLimits};
 
 /// A producer that records publish outcomes by token.
 #[derive(Default)]

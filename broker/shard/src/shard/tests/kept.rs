@@ -11,7 +11,7 @@ use super::dead_letters::TARGET;
 use super::relayed::{PUSH, Served, prefetch};
 use super::schedules::ask;
 use super::*;
-use crate::telemetry::metrics::limits::HostBytes;
+use bellwether_telemetry::metrics::limits::HostBytes;
 
 impl Served {
     /// An AMQP queue that keeps four rejected messages, at offsets 2 to 5.

@@ -90,8 +90,8 @@ use super::work_queue::service::WorkQueue;
 use super::*;
 use crate::cluster_time::ClusterTime;
 use crate::shard::pacer::Pacer;
-use crate::telemetry::health::Health;
-use crate::telemetry::metrics::Metrics;
+use bellwether_telemetry::health::Health;
+use bellwether_telemetry::metrics::Metrics;
 
 /// The timeout for every wait. A test that reaches it has failed.
 const TIMEOUT: Duration = Duration::from_secs(60);

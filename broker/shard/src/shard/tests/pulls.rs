@@ -11,7 +11,7 @@ use super::super::input::{
 use super::isolation::OutcomeRecorder;
 use super::*;
 use crate::shard::work_queue::message_move::MOVE_BYTES_MAX;
-use crate::telemetry::memory::{Pool, PoolLimits};
+use bellwether_telemetry::memory::{Pool, PoolLimits};
 
 /// An event that a consumer received.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use super::takeover::live;
 use super::*;
 use crate::shard::log::NATIVE_WAIT_MAX;
 use crate::shard::ports::LinkPort;
-use crate::telemetry::memory::PoolLimits;
+use bellwether_telemetry::memory::PoolLimits;
 
 pub(super) const STREAM: QueueId = QueueId(uuid::Uuid::from_u128(0xd000_8000_0000_0000_0001));
 

@@ -11,7 +11,7 @@ use super::coalescing::{leader, message};
 use super::relayed::Served;
 use super::*;
 use crate::shard::input::QueuePublish;
-use crate::telemetry::memory::{MemoryCharge, Pool, PoolLimits};
+use bellwether_telemetry::memory::{MemoryCharge, Pool, PoolLimits};
 
 impl World {
     fn deduplicates(&mut self, ttl_ms: Option<u64>) {

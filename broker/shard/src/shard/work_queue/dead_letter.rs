@@ -30,7 +30,7 @@ use crate::shard::context::ShardContext;
 use crate::shard::dead_letter_port::{BlockedTarget, Obstacle, TransferResult, Unfinished};
 use crate::shard::log::{Fault, ReplicatedLog};
 use crate::shard::request::Reply;
-use crate::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 /// How long a silent target may hold up the current transfer before it gets a backlog.
 const SILENT_TARGET_WAIT: Duration = Duration::from_millis(250);

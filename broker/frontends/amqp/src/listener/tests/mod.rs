@@ -16,7 +16,7 @@ use bellwether_protocol::client::Permissions;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::{Credentials, ITERATIONS_MIN, Password};
-use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_telemetry::metrics::Metrics;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -15,7 +15,7 @@ use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
 use crate::shard::input::ConsumerKey;
 use crate::shard::log::{Fault, ReplicatedLog};
-use crate::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 /// Maximum bytes read at once for one consumer.
 const DELIVER_BYTES_MAX: usize = 1024 * 1024;

@@ -16,7 +16,7 @@ use super::stalls::Stalls;
 use crate::shard::context::ShardContext;
 use crate::shard::dead_letter_port::{Obstacle, TransferRequest, TransferResult, Unfinished};
 use crate::shard::log::{Fault, ReplicatedLog};
-use crate::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 /// Maximum requests that one queue starts in one turn.
 const REQUESTS_PER_TURN_MAX: usize = 16;

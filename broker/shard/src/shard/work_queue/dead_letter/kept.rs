@@ -17,7 +17,7 @@ use crate::shard::context::ShardContext;
 use crate::shard::log::{ReplicatedLog, Waiter};
 use crate::shard::removal_log::Removal;
 use crate::shard::request::{Reply, send_reply};
-use crate::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 /// How often an idle queue checks its kept messages against their bounds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
 use crate::shard::dead_letter_port::{SourceQueue, TransferRequest};
 use crate::shard::log::{Fault, ReplicatedLog};
-use crate::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool};
 
 /// Maximum bytes of dead letters per transfer. At least one batch is transferred.
 const TRANSFER_BYTES_MAX: usize = 256 * 1024;

@@ -23,7 +23,7 @@ use crate::shard::context::ShardContext;
 use crate::shard::input::{ConsumerKey, ConsumerSettle};
 use crate::shard::log::{ReplicatedLog, SettleId};
 use crate::shard::step::StepMessages;
-use crate::telemetry::memory::Pool;
+use bellwether_telemetry::memory::Pool;
 
 /// Maximum offset ranges of the waiting settles, which then take at most about 30 MB. A consumer that
 /// sends more is detached and must claim again.

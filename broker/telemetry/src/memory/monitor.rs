@@ -12,8 +12,8 @@ use tracing::{info, warn};
 use super::Pool;
 use super::stalled::SAMPLE_INTERVAL;
 use crate::beat;
-use crate::telemetry::log_rate_limit::SharedLogRateLimiter;
-use crate::telemetry::metrics::Metrics;
+use crate::log_rate_limit::SharedLogRateLimiter;
+use crate::metrics::Metrics;
 
 /// Between polls, producers may still use the credit that they were granted, which bounds the
 /// overshoot.

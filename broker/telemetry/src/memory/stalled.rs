@@ -107,7 +107,7 @@ impl Tracked {
 mod tests {
     use super::super::MIB;
     use super::*;
-    use crate::telemetry::metrics::Gauge;
+    use crate::metrics::Gauge;
 
     #[derive(Default)]
     struct Client {

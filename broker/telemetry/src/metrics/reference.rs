@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn documented_metrics_reference_matches_the_code() {
-        let written = include_str!("../../../../../docs/reference/metrics.md");
+        let written = include_str!("../../../../docs/reference/metrics.md");
         assert!(
             written == reference(),
             "docs/reference/metrics.md is outdated; regenerate it: bellwether serve \

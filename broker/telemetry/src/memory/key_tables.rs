@@ -1,7 +1,7 @@
 //! The sizes of all key tables on this broker. When their pool is full, the largest tables give up
 //! keys first, so that one tenant's keys do not shorten another's window.
 
-use crate::telemetry::metrics::Gauge;
+use crate::metrics::Gauge;
 
 /// Tables are counted by the power of two of their size, so the cost does not grow with their
 /// number.

@@ -19,7 +19,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{MIB, MemoryCharge, Pool};
-use crate::telemetry::metrics::Metrics;
+use crate::metrics::Metrics;
 
 /// How often an upload that waits asks again.
 pub const UPLOAD_RETRY_INTERVAL: Duration = Duration::from_millis(20);

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::queues::Column;
 use super::{Family, Kind};
-use crate::telemetry::overshoot::{FullHost, Overshoot};
+use crate::overshoot::{FullHost, Overshoot};
 
 /// The latest measurements.
 #[derive(Debug, Default)]

@@ -49,7 +49,7 @@ const BURST_GAP: Duration = Duration::from_secs(1);
 /// Limits events that normally deserve a line each but come in thousands when a broker fails, just
 /// when an operator is reading the log. Logs the first few of a burst and counts the rest.
 #[derive(Debug, Default)]
-pub(crate) struct BurstLogLimiter {
+pub struct BurstLogLimiter {
     last: Option<Instant>,
     logged: u32,
     suppressed: u64,

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::Traces;
-use crate::telemetry::log_rate_limit::LogRateLimiter;
+use crate::log_rate_limit::LogRateLimiter;
 
 /// Maximum number of spans per request: a few hundred KiB.
 const BATCH_MAX: usize = 512;

@@ -1,7 +1,7 @@
 //! Metrics of the memory pools.
 
 use super::{Family, Kind};
-use crate::telemetry::memory::{Memory, Pool};
+use crate::memory::{Memory, Pool};
 
 /// A metric family with one series per pool, and the function that reads a pool's value, if it has
 /// one.

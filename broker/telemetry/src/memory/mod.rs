@@ -306,7 +306,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::telemetry::metrics::Metrics;
+    use crate::metrics::Metrics;
 
     fn limited(total: u64) -> Arc<Metrics> {
         let metrics = Arc::new(Metrics::default());
@@ -373,7 +373,7 @@ mod tests {
     /// Logs and metrics name the full pool, and the operator looks up the remedy in the manual.
     #[test]
     fn every_pool_has_a_row_in_the_manual() {
-        let handbook = include_str!("../../../../../docs/internals/memory.md").lines();
+        let handbook = include_str!("../../../../docs/internals/memory.md").lines();
         let rows = handbook.skip_while(|line| !line.starts_with("| pool | holds |")).skip(2);
         let shown = rows.map_while(|row| row.strip_prefix("| `")?.split('`').next());
         assert!(

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{KIB, Memory, Pool};
-use crate::telemetry::metrics::Gauge;
+use crate::metrics::Gauge;
 
 /// The largest delivery that counts as small.
 const SMALL_BYTES_MAX: u64 = 64 * KIB;
