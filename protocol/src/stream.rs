@@ -14,7 +14,7 @@ use crate::headers::{HeaderValue, find_header};
 use crate::ids::{Epoch, Offset, POSITION_MAX, QueueId};
 use crate::names::{CursorName, NAME_BYTES_MAX};
 use crate::partitions::GroupMember;
-use crate::wire::{Items, Reader, Wire, put_variant, wire_struct};
+use crate::wire::{Items, Reader, Wire, wire_struct};
 
 /// The queue argument that holds a queue's type.
 pub const QUEUE_TYPE_ARGUMENT: &str = "x-queue-type";
@@ -112,7 +112,7 @@ impl FromStr for StreamPosition {
 /// Encoded as `[kind, value]`.
 impl Wire for StreamPosition {
     fn put(&self, out: &mut BytesMut) {
-        let (kind, value) = match *self {
+        let (kind, value): (u8, u64) = match *self {
             StreamPosition::First => (1, 0),
             StreamPosition::Last => (2, 0),
             StreamPosition::Next => (3, 0),
@@ -120,7 +120,7 @@ impl Wire for StreamPosition {
             StreamPosition::Time(ms) => (5, ms),
             StreamPosition::Ago(ms) => (6, ms),
         };
-        put_variant(out, kind, &[&value]);
+        (kind, value).put(out);
     }
 
     fn take(reader: &mut Reader) -> Result<Self, FrameError> {

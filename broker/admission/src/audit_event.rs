@@ -30,7 +30,8 @@ pub struct AuditEvent {
 }
 
 /// The audit event for a request, if it is audited: changes to users, permissions, policies and
-/// settings, and drains, recoveries, deletions and purges.
+/// settings, and drains, recoveries, deletions and purges. An event whose object is one name comes
+/// from the request's rules. A relayed deletion or purge is audited where its user is known.
 pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
     let event = |what, with: String| Some(AuditEvent { what, with });
     match request {
@@ -38,16 +39,10 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             let tags: Vec<&str> = tags.iter().copied().map(UserTag::name).collect();
             event("add user", format!("{user}, tags {tags:?}"))
         }
-        Request::SetPassword { user, credentials: _ } => {
-            event("change the password of", user.to_string())
-        }
         Request::SetTags { user, tags, force: _ } => {
             let tags: Vec<&str> = tags.iter().copied().map(UserTag::name).collect();
             event("change the tags of", format!("{user} to {tags:?}"))
         }
-        // The response is as sensitive as the users' keys.
-        Request::ListCredentials => event("read the credentials of all users", String::new()),
-        Request::DeleteUser { user, force: _ } => event("delete user", user.to_string()),
         Request::SetPermissions { user, virtual_host, permissions: Some(permissions) } => event(
             "permit",
             format!(
@@ -108,21 +103,12 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             event("place", format!("queue {queue}: {change:?}"))
         }
         Request::Retire { broker } => event("retire", format!("broker {broker}")),
-        Request::FinalizeUpgrade => event("finalize the upgrade", String::new()),
         Request::ClearTaint { queue, epoch } => {
             event("clear the taint of", format!("queue {queue}, epoch {epoch}"))
         }
-        Request::DeleteQueue { queue, .. } => event("delete queue", queue.to_string()),
-        Request::PurgeQueue { queue } => event("purge queue", queue.to_string()),
-        Request::UpdateQueue { queue, .. } => event("update queue", queue.to_string()),
-        Request::PauseQueue { queue, paused: true } => event("pause queue", queue.to_string()),
-        Request::PauseQueue { queue, paused: false } => event("resume queue", queue.to_string()),
         Request::Backlog(BacklogRequest::RemoveMessages {
             queue, ranges, dry_run: false, ..
         }) => event("remove messages of", format!("{queue}: {}", chosen_offsets(ranges))),
-        Request::Backlog(BacklogRequest::RedriveKept { queue, .. }) => {
-            event("redrive kept messages of", queue.to_string())
-        }
         Request::Backlog(BacklogRequest::ChangeScheduled { queue, cancel, .. }) => match cancel {
             true => event("cancel scheduled messages of", queue.to_string()),
             false => event("release scheduled messages of", queue.to_string()),
@@ -139,7 +125,6 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             BackupStep::Pause(_) => event("pause for a backup", format!("queue {}", request.queue)),
             _ => None,
         },
-        Request::DeleteExchange { exchange, .. } => event("delete exchange", exchange.to_string()),
         Request::SetPolicy(policy) => event(
             "set policy",
             format!("{} for {:?}: {:?}", policy.name, policy.pattern, policy.options),
@@ -154,63 +139,8 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             let what = format!("up to {} on {port:?} of broker {}", shed.count, shed.broker);
             event("rebalance connections", what)
         }
-        Request::DeletePolicy { policy } => event("delete policy", policy.to_string()),
         Request::Accounts(request) => account_event(request),
-        // The relaying broker knows the user, so it audits relayed deletions and purges.
-        Request::Relay(_)
-        | Request::DeclareExclusive
-        | Request::BrokerStop { .. }
-        | Request::DeclareEphemeral { .. }
-        | Request::DeleteEphemeral { .. }
-        | Request::ListPolicies
-        | Request::DeclareExchange { .. }
-        | Request::DeclareQueue { .. }
-        | Request::Bind(_)
-        | Request::Unbind(_)
-        | Request::Partitions(_)
-        | Request::ListExchanges
-        | Request::DescribeExchanges
-        | Request::ListAllBindings { .. }
-        | Request::ScanBindings { .. }
-        | Request::ScanExchanges { .. }
-        | Request::ListQueues { .. }
-        | Request::DescribeQueue { .. }
-        | Request::ListBindings { .. }
-        | Request::ClusterStatus
-        | Request::ListDefinitions { .. }
-        | Request::Amqp(_)
-        | Request::Stats(_)
-        | Request::ListSettings
-        | Request::CountObjects
-        | Request::DryRun(_)
-        | Request::Backlog(_)
-        | Request::AttachReader(_)
-        | Request::QueueCondition { .. }
-        | Request::ReplicaStatus { .. }
-        | Request::Elections { .. }
-        | Request::BlockedTransfers { .. }
-        | Request::IndexOverruns { .. }
-        | Request::ReadRemnant(_)
-        | Request::Attention { .. }
-        | Request::ListUsers
-        | Request::Browse(_)
-        | Request::AttachProducer { .. }
-        | Request::DetachProducer { .. }
-        | Request::AttachConsumer { .. }
-        | Request::AttachConsumerWith(_)
-        | Request::AttachConsumerWithHistory(..)
-        | Request::Pull { .. }
-        | Request::Extend(_)
-        | Request::Release(_)
-        | Request::Take { .. }
-        | Request::DetachConsumer { .. }
-        | Request::Plan
-        | Request::Balance { .. }
-        | Request::PlaceQueue { .. }
-        | Request::ReportLoad { .. }
-        | Request::MoveProgress
-        | Request::BrokerConditions { .. }
-        | Request::Stuck { .. } => None,
+        _ => request.rules().audit.and_then(|(what, object)| event(what, object.to_string())),
     }
 }
 

@@ -6,8 +6,8 @@ use std::fmt::Display;
 use bellwether_cluster::auth::ResourceKind;
 use bellwether_cluster::metadata::events::ACTOR;
 use bellwether_protocol::client::{
-    AmqpDeclaration, AmqpRequest, AttachConsumerWith, BacklogRequest, Binding, Browse, Destination,
-    DryRun, ExchangeOptions, QueueOptions, Request,
+    AmqpDeclaration, AmqpRequest, Binding, Destination, DryRun, ExchangeOptions, QueueOptions,
+    Request,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, QueueName};
@@ -184,7 +184,6 @@ fn refused_event(request: &Request) -> AuditEvent {
     audit_event_for(request).unwrap_or_else(|| AuditEvent::new(action, object))
 }
 
-/// This match has no wildcard, so that a new request does not compile until it has a rule.
 fn effect(request: &Request) -> Effect<'_> {
     match request {
         Request::DeclareQueue { queue, options }
@@ -204,94 +203,9 @@ fn effect(request: &Request) -> Effect<'_> {
         }
         Request::DeleteExchange { exchange, .. } => Effect::DeleteExchange(exchange),
         Request::Bind(binding) | Request::Unbind(binding) => Effect::Bind(binding),
-        Request::AttachConsumer { queue, .. }
-        | Request::AttachConsumerWith(AttachConsumerWith { queue, .. })
-        | Request::AttachConsumerWithHistory(AttachConsumerWith { queue, .. }, _) => {
-            Effect::UseQueue("consume from", queue)
-        }
-        Request::AttachReader(attach) => Effect::UseQueue("consume from", &attach.stream),
-        Request::Browse(Browse { queue, .. }) => Effect::UseQueue("browse", queue),
-        Request::PurgeQueue { queue } => Effect::UseQueue("purge queue", queue),
-        Request::UpdateQueue { queue, .. } => Effect::UseQueue("update queue", queue),
-        Request::PauseQueue { queue, .. } => Effect::UseQueue("pause queue", queue),
-        Request::DeleteQueue { queue, .. } => Effect::UseQueue("delete queue", queue),
-        Request::Backup(request) => Effect::UseQueue("back up", &request.queue),
-        Request::Backlog(request) => match request {
-            // These describe the queue, as its statistics do.
-            BacklogRequest::DescribeGroups { .. }
-            | BacklogRequest::DescribeStream { .. }
-            | BacklogRequest::DescribeCursors { .. } => Effect::Other,
-            BacklogRequest::ListScheduled { .. }
-            | BacklogRequest::ChangeScheduled { .. }
-            | BacklogRequest::RemoveMessages { .. }
-            | BacklogRequest::RedriveKept { .. }
-            | BacklogRequest::StoreOffsets { .. }
-            | BacklogRequest::SetCursor { .. } => Effect::UseQueue("browse", request.queue()),
+        _ => match request.rules().used_queue {
+            Some((action, queue)) => Effect::UseQueue(action, queue),
+            None => Effect::Other,
         },
-        Request::Amqp(
-            AmqpRequest::ListDeclarations { .. } | AmqpRequest::AttachImporter { .. },
-        )
-        | Request::DeclareEphemeral { queue: None, .. }
-        | Request::DryRun(_)
-        | Request::Accounts(_)
-        | Request::Sessions(_)
-        | Request::Stats(_)
-        | Request::Relay(_)
-        | Request::Recover(_)
-        | Request::Salvage(_)
-        | Request::Leftovers(_)
-        | Request::Recovery(_)
-        | Request::ReadRemnant(_)
-        | Request::SetPolicy(_)
-        | Request::Extend(_)
-        | Request::Release(_)
-        | Request::DeclareExclusive
-        | Request::BrokerStop { .. }
-        | Request::ListPolicies
-        | Request::Partitions(_)
-        | Request::ListExchanges
-        | Request::DescribeExchanges
-        | Request::ClusterStatus
-        | Request::ListSettings
-        | Request::CountObjects
-        | Request::ListUsers
-        | Request::ListCredentials
-        | Request::Plan
-        | Request::MoveProgress
-        | Request::FinalizeUpgrade
-        | Request::DeleteEphemeral { .. }
-        | Request::ListAllBindings { .. }
-        | Request::ScanBindings { .. }
-        | Request::ScanExchanges { .. }
-        | Request::ListQueues { .. }
-        | Request::DescribeQueue { .. }
-        | Request::ListBindings { .. }
-        | Request::ListDefinitions { .. }
-        | Request::QueueCondition { .. }
-        | Request::ReplicaStatus { .. }
-        | Request::Elections { .. }
-        | Request::BlockedTransfers { .. }
-        | Request::IndexOverruns { .. }
-        | Request::Attention { .. }
-        | Request::AttachProducer { .. }
-        | Request::DetachProducer { .. }
-        | Request::Pull { .. }
-        | Request::Take { .. }
-        | Request::DetachConsumer { .. }
-        | Request::Balance { .. }
-        | Request::PlaceQueue { .. }
-        | Request::ReportLoad { .. }
-        | Request::BrokerConditions { .. }
-        | Request::Stuck { .. }
-        | Request::AddUser { .. }
-        | Request::SetPassword { .. }
-        | Request::SetTags { .. }
-        | Request::DeleteUser { .. }
-        | Request::SetPermissions { .. }
-        | Request::ChangeSetting { .. }
-        | Request::Drain { .. }
-        | Request::Retire { .. }
-        | Request::ClearTaint { .. }
-        | Request::DeletePolicy { .. } => Effect::Other,
     }
 }

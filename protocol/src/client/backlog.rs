@@ -1,25 +1,15 @@
 //! Requests about what a queue keeps beside its ready messages: scheduled messages, message groups
-//! and a stream's cursors. Only the queue's leader answers them. They use the request and response
-//! kinds 60 to 64. The removal of chosen messages has the kind 213, and the redrive of kept ones
-//! the kind 239.
-
-use bytes::BytesMut;
+//! and a stream's cursors. Only the queue's leader answers them.
 
 use super::Basis;
-use super::wire::{check_ranges, unknown};
+use super::rules::Permission::ReadQueue;
+use super::rules::Source::Shards;
+use super::rules::{Rules, needs, reading};
+use super::wire::check_ranges;
 use crate::frame::FrameError;
 use crate::ids::{Offset, OffsetRange, QueueId};
 use crate::names::{CursorName, QueueName};
-use crate::wire::{Items, put_variant, wire_struct};
-
-const SCHEDULED: u8 = 60;
-const CHANGE: u8 = 61;
-const GROUPS: u8 = 62;
-const STREAM: u8 = 63;
-const SET_CURSOR: u8 = 64;
-pub(super) const STORE_OFFSETS: u8 = 225;
-pub(super) const REMOVE_MESSAGES: u8 = 213;
-pub(super) const REDRIVE_KEPT: u8 = 239;
+use crate::wire::{Items, wire_struct, wire_table};
 
 /// Maximum entries in each list of a response.
 pub const BACKLOG_ENTRIES_MAX: u32 = 1_000;
@@ -30,90 +20,91 @@ pub const CHANGED_MESSAGES_MAX: u32 = 65_536;
 /// Maximum offsets that one request to remove messages names.
 pub const REMOVED_MESSAGES_MAX: u32 = 10_000;
 
-/// A request about scheduled messages, groups or cursors.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BacklogRequest {
-    /// Lists scheduled messages by due time.
-    ListScheduled {
-        /// The queue's name.
-        queue: QueueName,
-        /// The last entry of the previous page.
-        after: Option<ScheduledMessage>,
-        /// Maximum entries. With 0 the response holds only the total.
-        limit: u32,
-    },
-    /// Releases or cancels the first [`CHANGED_MESSAGES_MAX`] scheduled messages in `ranges`.
-    ChangeScheduled {
-        /// The queue's name.
-        queue: QueueName,
-        /// The queue that the offsets belong to. Another one of that name refuses the request.
-        id: QueueId,
-        /// Whether to remove the messages instead of releasing them.
-        cancel: bool,
-        /// Ascending offsets. Those that are not scheduled messages are skipped.
-        ranges: Vec<OffsetRange>,
-    },
-    /// Removes chosen messages that no consumer holds. Answered with `Changed`.
-    RemoveMessages {
-        /// The queue's name.
-        queue: QueueName,
-        /// The log in which the offsets were browsed.
-        basis: Basis,
-        /// At most [`REMOVED_MESSAGES_MAX`] ascending offsets.
-        ranges: Vec<OffsetRange>,
-        /// Only count the messages that would be removed.
-        dry_run: bool,
-    },
-    /// Returns a batch of the oldest kept messages to their queue. Answered with `Changed`, which
-    /// counts 0 only if the queue keeps none or `max` is 0.
-    RedriveKept {
-        /// The queue's name.
-        queue: QueueName,
-        /// The most messages to return. The leader may take fewer.
-        max: u64,
-    },
-    /// Describes the groups of a grouped queue.
-    DescribeGroups {
-        /// The queue's name.
-        queue: QueueName,
-        /// Maximum entries in each list.
-        limit: u32,
-    },
-    /// Creates or moves cursors, except those that an acking reader holds. Answered with `Changed`,
-    /// which counts the cursors for which the stream had no room.
-    StoreOffsets {
-        /// The stream's name.
-        queue: QueueName,
-        /// The stream that the offsets belong to. Another one of that name refuses the request.
-        id: QueueId,
-        /// Each cursor, with the offset of its first unprocessed message.
-        offsets: Vec<(CursorName, Offset)>,
-        /// For each of them, the cluster time at which its client sent it. A late store does not
-        /// replace a newer one.
-        sent_ms: Option<Vec<u64>>,
-    },
-    /// Describes a stream and its cursors.
-    DescribeStream {
-        /// The stream's name.
-        queue: QueueName,
-    },
-    /// `DescribeStream` with only these cursors.
-    DescribeCursors {
-        /// The stream's name.
-        queue: QueueName,
-        /// The cursors of interest.
-        cursors: Vec<CursorName>,
-    },
-    /// Creates, moves or deletes a cursor that has no reader. Answered with `Changed`, which counts
-    /// 1 if the cursor existed.
-    SetCursor {
-        /// The stream's name.
-        queue: QueueName,
-        /// The cursor's name.
-        cursor: CursorName,
-        /// Where its next reader starts. `None` deletes it.
-        offset: Option<Offset>,
-    },
+wire_table! {
+    /// A request about scheduled messages, groups or cursors.
+    pub enum BacklogRequest("request") -> Rules {
+        /// Lists scheduled messages by due time.
+        ListScheduled {
+            /// The queue's name.
+            queue: QueueName,
+            /// The last entry of the previous page.
+            after: Option<ScheduledMessage>,
+            /// Maximum entries. With 0 the response holds only the total.
+            limit: u32,
+        } = 60 => reading("browse", queue).lookup(Shards);
+        /// Releases or cancels the first [`CHANGED_MESSAGES_MAX`] scheduled messages in `ranges`.
+        ChangeScheduled {
+            /// The queue's name.
+            queue: QueueName,
+            /// The queue that the offsets belong to. Another one of that name refuses the request.
+            id: QueueId,
+            /// Whether to remove the messages instead of releasing them.
+            cancel: bool,
+            /// Ascending offsets. Those that are not scheduled messages are skipped.
+            ranges: Vec<OffsetRange>,
+        } = 61 => reading("browse", queue);
+        /// Removes chosen messages that no consumer holds. Answered with `Changed`.
+        RemoveMessages {
+            /// The queue's name.
+            queue: QueueName,
+            /// The log in which the offsets were browsed.
+            basis: Basis,
+            /// At most [`REMOVED_MESSAGES_MAX`] ascending offsets.
+            ranges: Vec<OffsetRange> [checked check_ranges],
+            /// Only count the messages that would be removed.
+            dry_run: bool,
+        } = 213 => reading("browse", queue).lookup_if(*dry_run, Shards);
+        /// Returns a batch of the oldest kept messages to their queue. Answered with `Changed`,
+        /// which counts 0 only if the queue keeps none or `max` is 0.
+        RedriveKept {
+            /// The queue's name.
+            queue: QueueName,
+            /// The most messages to return. The leader may take fewer.
+            max: u64,
+        } = 239 => reading("browse", queue).audited("redrive kept messages of", queue);
+        /// Describes the groups of a grouped queue.
+        DescribeGroups {
+            /// The queue's name.
+            queue: QueueName,
+            /// Maximum entries in each list.
+            limit: u32,
+        } = 62 => needs(ReadQueue(queue)).lookup(Shards);
+        /// Creates or moves cursors, except those that an acking reader holds. Answered with
+        /// `Changed`, which counts the cursors for which the stream had no room.
+        StoreOffsets {
+            /// The stream's name.
+            queue: QueueName,
+            /// The stream that the offsets belong to. Another one of that name refuses the request.
+            id: QueueId,
+            /// Each cursor, with the offset of its first unprocessed message.
+            offsets: Vec<(CursorName, Offset)>,
+            /// For each of them, the cluster time at which its client sent it. A late store does
+            /// not replace a newer one.
+            sent_ms: Option<Vec<u64>> [optional],
+        } = 225 => reading("browse", queue).for_relays();
+        /// Describes a stream and its cursors.
+        DescribeStream {
+            /// The stream's name.
+            queue: QueueName,
+        } = 63, take: take_describe_stream => needs(ReadQueue(queue)).lookup(Shards).for_relays();
+        /// `DescribeStream` with only these cursors.
+        DescribeCursors {
+            /// The stream's name.
+            queue: QueueName,
+            /// The cursors of interest.
+            cursors: Vec<CursorName>,
+        } as 63 => needs(ReadQueue(queue)).lookup(Shards).for_relays();
+        /// Creates, moves or deletes a cursor that has no reader. Answered with `Changed`, which
+        /// counts 1 if the cursor existed.
+        SetCursor {
+            /// The stream's name.
+            queue: QueueName,
+            /// The cursor's name.
+            cursor: CursorName,
+            /// Where its next reader starts. `None` deletes it.
+            offset: Option<Offset>,
+        } = 64 => reading("browse", queue);
+    }
 }
 
 impl BacklogRequest {
@@ -147,20 +138,21 @@ impl BacklogRequest {
     }
 }
 
-/// The response to the [`BacklogRequest`] in the same position.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BacklogResponse {
-    /// A page of scheduled messages.
-    Scheduled(ScheduledPage),
-    /// The change is committed.
-    Changed {
-        /// The number of messages that were released, cancelled, removed or redriven.
-        messages: u64,
-    },
-    /// A queue's groups.
-    Groups(GroupsReport),
-    /// A stream and its cursors.
-    Stream(StreamReport),
+wire_table! {
+    /// The response to the [`BacklogRequest`] in the same position.
+    pub enum BacklogResponse("response") {
+        /// A page of scheduled messages.
+        Scheduled(page: ScheduledPage) = 60;
+        /// The change is committed.
+        Changed {
+            /// The number of messages that were released, cancelled, removed or redriven.
+            messages: u64,
+        } = 61;
+        /// A queue's groups.
+        Groups(report: GroupsReport) = 62;
+        /// A stream and its cursors.
+        Stream(report: StreamReport) = 63;
+    }
 }
 
 /// The retained messages of a stream, and its cursors.
@@ -260,107 +252,10 @@ wire_struct!(ScheduledPage { queue, end, total, messages });
 wire_struct!(GroupSummary { head, tail, messages, retry_at_ms });
 wire_struct!(GroupsReport { group_by, groups, retrying_groups, longest, retrying });
 
-pub(super) fn put_backlog_request(out: &mut BytesMut, request: &BacklogRequest) {
-    match request {
-        BacklogRequest::ListScheduled { queue, after, limit } => {
-            put_variant(out, SCHEDULED, &[queue, after, limit]);
-        }
-        BacklogRequest::ChangeScheduled { queue, id, cancel, ranges } => {
-            put_variant(out, CHANGE, &[queue, id, cancel, ranges]);
-        }
-        BacklogRequest::RemoveMessages { queue, basis, ranges, dry_run } => {
-            put_variant(out, REMOVE_MESSAGES, &[queue, basis, ranges, dry_run]);
-        }
-        BacklogRequest::RedriveKept { queue, max } => put_variant(out, REDRIVE_KEPT, &[queue, max]),
-        BacklogRequest::DescribeGroups { queue, limit } => {
-            put_variant(out, GROUPS, &[queue, limit]);
-        }
-        BacklogRequest::StoreOffsets { queue, id, offsets, sent_ms } => match sent_ms {
-            None => put_variant(out, STORE_OFFSETS, &[queue, id, offsets]),
-            Some(times) => put_variant(out, STORE_OFFSETS, &[queue, id, offsets, times]),
-        },
-        BacklogRequest::DescribeStream { queue } => put_variant(out, STREAM, &[queue]),
-        BacklogRequest::DescribeCursors { queue, cursors } => {
-            put_variant(out, STREAM, &[queue, cursors])
-        }
-        BacklogRequest::SetCursor { queue, cursor, offset } => {
-            put_variant(out, SET_CURSOR, &[queue, cursor, offset]);
-        }
-    }
-}
-
-pub(super) fn take_backlog_request(
-    items: &mut Items<'_>,
-    kind: u8,
-) -> Result<BacklogRequest, FrameError> {
-    Ok(match kind {
-        SCHEDULED => BacklogRequest::ListScheduled {
-            queue: items.next("ListScheduled.queue")?,
-            after: items.next("ListScheduled.after")?,
-            limit: items.next("ListScheduled.limit")?,
-        },
-        CHANGE => BacklogRequest::ChangeScheduled {
-            queue: items.next("ChangeScheduled.queue")?,
-            id: items.next("ChangeScheduled.id")?,
-            cancel: items.next("ChangeScheduled.cancel")?,
-            ranges: items.next("ChangeScheduled.ranges")?,
-        },
-        REMOVE_MESSAGES => {
-            let queue = items.next("RemoveMessages.queue")?;
-            let basis = items.next("RemoveMessages.basis")?;
-            let ranges: Vec<OffsetRange> = items.next("RemoveMessages.ranges")?;
-            check_ranges(&ranges).map_err(|error| error.at("RemoveMessages.ranges"))?;
-            let dry_run = items.next("RemoveMessages.dry_run")?;
-            BacklogRequest::RemoveMessages { queue, basis, ranges, dry_run }
-        }
-        REDRIVE_KEPT => BacklogRequest::RedriveKept {
-            queue: items.next("RedriveKept.queue")?,
-            max: items.next("RedriveKept.max")?,
-        },
-        GROUPS => BacklogRequest::DescribeGroups {
-            queue: items.next("DescribeGroups.queue")?,
-            limit: items.next("DescribeGroups.limit")?,
-        },
-        STORE_OFFSETS => BacklogRequest::StoreOffsets {
-            queue: items.next("StoreOffsets.queue")?,
-            id: items.next("StoreOffsets.id")?,
-            offsets: items.next("StoreOffsets.offsets")?,
-            sent_ms: items.next_or_default("StoreOffsets.sent_ms")?,
-        },
-        STREAM => {
-            let queue = items.next("DescribeStream.queue")?;
-            match items.next_or_default("DescribeStream.cursors")? {
-                Some(cursors) => BacklogRequest::DescribeCursors { queue, cursors },
-                None => BacklogRequest::DescribeStream { queue },
-            }
-        }
-        SET_CURSOR => BacklogRequest::SetCursor {
-            queue: items.next("SetCursor.queue")?,
-            cursor: items.next("SetCursor.cursor")?,
-            offset: items.next("SetCursor.offset")?,
-        },
-        kind => return Err(unknown("request", kind)),
-    })
-}
-
-pub(super) fn put_backlog_response(out: &mut BytesMut, response: &BacklogResponse) {
-    match response {
-        BacklogResponse::Scheduled(page) => put_variant(out, SCHEDULED, &[page]),
-        BacklogResponse::Changed { messages } => put_variant(out, CHANGE, &[messages]),
-        BacklogResponse::Groups(report) => put_variant(out, GROUPS, &[report]),
-        BacklogResponse::Stream(report) => put_variant(out, STREAM, &[report]),
-    }
-}
-
-pub(super) fn take_backlog_response(
-    items: &mut Items<'_>,
-    kind: u8,
-) -> Result<BacklogResponse, FrameError> {
-    Ok(match kind {
-        SCHEDULED => BacklogResponse::Scheduled(items.next("Scheduled.page")?),
-        CHANGE => BacklogResponse::Changed { messages: items.next("Changed.messages")? },
-        GROUPS => BacklogResponse::Groups(items.next("Groups.report")?),
-        STREAM => BacklogResponse::Stream(items.next("Stream.report")?),
-        kind => return Err(unknown("response", kind)),
+fn take_describe_stream(items: &mut Items<'_>) -> Result<BacklogRequest, FrameError> {
+    let queue = items.next("DescribeStream.queue")?;
+    Ok(match items.next_or_default("DescribeStream.cursors")? {
+        Some(cursors) => BacklogRequest::DescribeCursors { queue, cursors },
+        None => BacklogRequest::DescribeStream { queue },
     })
 }

@@ -6,11 +6,6 @@ use super::stats::record;
 use crate::ids::{BrokerId, QueueId};
 use crate::names::{QueueName, VirtualHost};
 
-/// The kinds of the requests and of their responses.
-pub(super) const BALANCE: u8 = 160;
-pub(super) const PLACE_QUEUE: u8 = 161;
-pub(super) const REPORT_LOAD: u8 = 162;
-
 record! {
     /// How the load is spread over the brokers, and what the controller does about it.
     #[derive(Default)]

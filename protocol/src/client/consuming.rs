@@ -3,6 +3,8 @@
 use std::ops::RangeInclusive;
 
 use super::Claim;
+use super::wire::check_ranges;
+use crate::frame::FrameError;
 use crate::ids::{ConsumerHandle, OffsetRange};
 use crate::names::QueueName;
 use crate::stream::ReadTerms;
@@ -136,5 +138,16 @@ wire_struct!(AttachConsumerWith {
     terms,
 });
 wire_struct!(ConsumerHistory { age_ms, was_served });
-wire_struct!(Extend { consumer, epoch, for_ms, ranges });
-wire_struct!(Release { consumer, prefetch, keep });
+wire_struct!(Extend { consumer, epoch, for_ms, ranges } checked_by check_extend);
+wire_struct!(Release { consumer, prefetch, keep } checked_by check_release);
+
+fn check_extend(extend: &Extend) -> Result<(), FrameError> {
+    check_ranges(&extend.ranges).map_err(|error| error.at("Extend.ranges"))
+}
+
+fn check_release(release: &Release) -> Result<(), FrameError> {
+    match release.keep.as_deref() {
+        None | Some([]) => Ok(()),
+        Some(keep) => check_ranges(keep).map_err(|error| error.at("Release.keep")),
+    }
+}

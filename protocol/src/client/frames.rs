@@ -1,5 +1,9 @@
 //! Client and broker frames, including the handshake, publish, deliver and settle payloads.
+//!
+//! Clients use the kinds 1 to 31 and brokers 32 to 63, so that a misdirected frame is detected.
 
+use super::login::{put_hello, take_hello};
+use super::wire::{put_unreadable_request, take_request};
 use super::{LoginData, LoginStart, Request, Response};
 use crate::error::{BrokerAddress, ErrorBody};
 use crate::ids::{
@@ -8,164 +12,167 @@ use crate::ids::{
 };
 use crate::message::MessageBlock;
 use crate::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
+use crate::wire::wire_table;
 
-/// A frame from a client to a broker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClientFrame {
-    /// The first frame of a connection.
-    Hello(Hello),
-    /// A request, answered by one [`BrokerFrame::Response`] or [`BrokerFrame::Failure`].
-    Request {
-        /// Chosen by the client, unique among its open requests.
-        id: RequestId,
-        /// The request body.
-        request: Request,
-    },
-    /// A request of which only the id could be decoded, for example because it has an invalid name
-    /// or comes from a newer version. Only the decoder produces this variant; the broker responds
-    /// with a [`BrokerFrame::Failure`].
-    UnreadableRequest {
-        /// The request's id.
-        id: RequestId,
-        /// The decoding error.
-        error: ErrorBody,
-    },
-    /// Messages with the same exchange and consecutive sequence numbers.
-    Publish(Publish),
-    /// Settles deliveries.
-    Settle(Settle),
-    /// Acks deliveries and publishes messages, both or neither.
-    Step(super::Step),
-    /// Keeps an idle connection alive.
-    Heartbeat,
-    /// The client is disconnecting. The broker requeues its unsettled messages and closes the
-    /// connection.
-    Goodbye,
-    /// Answers [`BrokerFrame::Challenge`].
-    Authenticate(LoginData),
+wire_table! {
+    /// A frame from a client to a broker.
+    pub enum ClientFrame("client frame") {
+        /// The first frame of a connection.
+        Hello(hello: Hello) = 1, put: put_hello, take: take_hello;
+        /// A request, answered by one [`BrokerFrame::Response`] or [`BrokerFrame::Failure`].
+        Request {
+            /// Chosen by the client, unique among its open requests.
+            id: RequestId,
+            /// The request body.
+            request: Request,
+        } = 2, take: take_request;
+        /// A request of which only the id could be decoded, for example because it has an invalid
+        /// name or comes from a newer version. Only the decoder produces this variant; the broker
+        /// responds with a [`BrokerFrame::Failure`].
+        UnreadableRequest {
+            /// The request's id.
+            id: RequestId,
+            /// The decoding error.
+            error: ErrorBody,
+        } as 2, put: put_unreadable_request;
+        /// Messages with the same exchange and consecutive sequence numbers.
+        Publish(publish: Publish [inline]) = 3;
+        /// Settles deliveries.
+        Settle(settle: Settle [inline]) = 4;
+        /// Acks deliveries and publishes messages, both or neither.
+        Step(step: super::Step [inline]) = 8;
+        /// Keeps an idle connection alive.
+        Heartbeat = 5;
+        /// The client is disconnecting. The broker requeues its unsettled messages and closes the
+        /// connection.
+        Goodbye = 6;
+        /// Answers [`BrokerFrame::Challenge`].
+        Authenticate(data: LoginData) = 7;
+    }
 }
 
-/// A frame from a broker to a client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BrokerFrame {
-    /// Answers [`Hello`].
-    Welcome(Welcome),
-    /// A request succeeded.
-    Response {
-        /// The request's id.
-        id: RequestId,
-        /// The result.
-        response: Response,
-    },
-    /// A request failed.
-    Failure {
-        /// The request's id.
-        id: RequestId,
-        /// The cause.
-        error: ErrorBody,
-    },
-    /// Publisher confirm: every queue that these messages were routed to has committed them.
-    Confirmed {
-        /// The producer's handle.
-        producer: ProducerHandle,
-        /// The sequence numbers, ascending.
-        ranges: Vec<SeqRange>,
-    },
-    /// A route report, for producers that requested them. Sent before the confirm, and never for
-    /// the default exchange.
-    Routed {
-        /// The producer's handle.
-        producer: ProducerHandle,
-        /// The sequence numbers.
-        range: SeqRange,
-        /// The number of queues that must store the messages before they are confirmed.
-        queues: u32,
-        /// A fingerprint of the route, below 2^63. It is the same on all brokers and changes when
-        /// the bindings route the messages differently.
-        stamp: u64,
-    },
-    /// A queue has dropped these messages because it has their keys. Sent before the confirm, and
-    /// only if [`Publish::is_retry`] was set.
-    Duplicates {
-        /// The producer's handle.
-        producer: ProducerHandle,
-        /// The sequence numbers, ascending.
-        ranges: Vec<SeqRange>,
-    },
-    /// The messages were not stored, or the outcome is unknown; see `error.outcome`.
-    PublishFailed {
-        /// The producer's handle.
-        producer: ProducerHandle,
-        /// The sequence numbers.
-        range: SeqRange,
-        /// The cause.
-        error: ErrorBody,
-    },
-    /// Flow control: the cumulative amount that the producer may publish since it attached.
-    PublishCredit {
-        /// The producer's handle.
-        producer: ProducerHandle,
-        /// The cumulative message limit.
-        messages: u64,
-        /// The cumulative limit on message block bytes.
-        bytes: u64,
-        /// Why further credit is withheld. If `None`, more is granted as publishes complete.
-        withheld: Option<Withheld>,
-    },
-    /// Messages for a consumer.
-    Deliver(Deliver),
-    /// Settles up to and including this number are committed.
-    Settled {
-        /// The consumer's handle.
-        consumer: ConsumerHandle,
-        /// The highest committed [`Settle::number`]. Lower ones are committed or have already
-        /// failed.
-        up_to: u64,
-    },
-    /// A settle was not applied, or its outcome is unknown.
-    SettleFailed {
-        /// The consumer's handle.
-        consumer: ConsumerHandle,
-        /// The [`Settle::number`].
-        number: u64,
-        /// The cause.
-        error: ErrorBody,
-    },
-    /// The ack timeout expired: these deliveries were revoked from the consumer and requeued.
-    TakenBack {
-        /// The consumer's handle.
-        consumer: ConsumerHandle,
-        /// The offsets, ascending.
-        ranges: Vec<OffsetRange>,
-    },
-    /// On a relay connection, ahead of the answer to an attach: the epochs that a link's message ids
-    /// include.
-    LinkEpochs {
-        /// The consumer's handle.
-        consumer: ConsumerHandle,
-        /// Each epoch with its first offset, as deliveries count offsets. Ascending.
-        starts: Vec<(Epoch, Offset)>,
-    },
-    /// A group member's role has changed. The frame may overtake deliveries.
-    ReaderRole {
-        /// The reader's handle.
-        consumer: ConsumerHandle,
-        /// Its new role.
-        role: crate::partitions::ReaderRole,
-    },
-    /// The broker closed the consumer because its queue was deleted, stopped or changed leader.
-    ConsumerClosed {
-        /// The consumer's handle.
-        consumer: ConsumerHandle,
-        /// The cause, and the new leader if known.
-        error: ErrorBody,
-    },
-    /// Keeps an idle connection alive.
-    Heartbeat,
-    /// The last frame: why the broker closes the connection.
-    Goodbye(ErrorBody),
-    /// The next step of a multi-step login. [`Welcome`] follows when the login completes.
-    Challenge(LoginData),
+wire_table! {
+    /// A frame from a broker to a client.
+    pub enum BrokerFrame("broker frame") {
+        /// Answers [`Hello`].
+        Welcome(welcome: Welcome [inline]) = 32;
+        /// A request succeeded.
+        Response {
+            /// The request's id.
+            id: RequestId,
+            /// The result.
+            response: Response,
+        } = 33;
+        /// A request failed.
+        Failure {
+            /// The request's id.
+            id: RequestId,
+            /// The cause.
+            error: ErrorBody,
+        } = 34;
+        /// Publisher confirm: every queue that these messages were routed to has committed them.
+        Confirmed {
+            /// The producer's handle.
+            producer: ProducerHandle,
+            /// The sequence numbers, ascending.
+            ranges: Vec<SeqRange>,
+        } = 35;
+        /// A route report, for producers that requested them. Sent before the confirm, and never
+        /// for the default exchange.
+        Routed {
+            /// The producer's handle.
+            producer: ProducerHandle,
+            /// The sequence numbers.
+            range: SeqRange,
+            /// The number of queues that must store the messages before they are confirmed.
+            queues: u32,
+            /// A fingerprint of the route, below 2^63. It is the same on all brokers and changes
+            /// when the bindings route the messages differently.
+            stamp: u64,
+        } = 45;
+        /// A queue has dropped these messages because it has their keys. Sent before the confirm,
+        /// and only if [`Publish::is_retry`] was set.
+        Duplicates {
+            /// The producer's handle.
+            producer: ProducerHandle,
+            /// The sequence numbers, ascending.
+            ranges: Vec<SeqRange>,
+        } = 58;
+        /// The messages were not stored, or the outcome is unknown; see `error.outcome`.
+        PublishFailed {
+            /// The producer's handle.
+            producer: ProducerHandle,
+            /// The sequence numbers.
+            range: SeqRange,
+            /// The cause.
+            error: ErrorBody,
+        } = 36;
+        /// Flow control: the cumulative amount that the producer may publish since it attached.
+        PublishCredit {
+            /// The producer's handle.
+            producer: ProducerHandle,
+            /// The cumulative message limit.
+            messages: u64,
+            /// The cumulative limit on message block bytes.
+            bytes: u64,
+            /// Why further credit is withheld. If `None`, more is granted as publishes complete.
+            withheld: Option<Withheld> [optional],
+        } = 37;
+        /// Messages for a consumer.
+        Deliver(deliver: Deliver [inline]) = 38;
+        /// Settles up to and including this number are committed.
+        Settled {
+            /// The consumer's handle.
+            consumer: ConsumerHandle,
+            /// The highest committed [`Settle::number`]. Lower ones are committed or have already
+            /// failed.
+            up_to: u64,
+        } = 39;
+        /// A settle was not applied, or its outcome is unknown.
+        SettleFailed {
+            /// The consumer's handle.
+            consumer: ConsumerHandle,
+            /// The [`Settle::number`].
+            number: u64,
+            /// The cause.
+            error: ErrorBody,
+        } = 40;
+        /// The ack timeout expired: these deliveries were revoked from the consumer and requeued.
+        TakenBack {
+            /// The consumer's handle.
+            consumer: ConsumerHandle,
+            /// The offsets, ascending.
+            ranges: Vec<OffsetRange>,
+        } = 50;
+        /// On a relay connection, ahead of the answer to an attach: the epochs that a link's
+        /// message ids include.
+        LinkEpochs {
+            /// The consumer's handle.
+            consumer: ConsumerHandle,
+            /// Each epoch with its first offset, as deliveries count offsets. Ascending.
+            starts: Vec<(Epoch, Offset)>,
+        } = 57;
+        /// A group member's role has changed. The frame may overtake deliveries.
+        ReaderRole {
+            /// The reader's handle.
+            consumer: ConsumerHandle,
+            /// Its new role.
+            role: crate::partitions::ReaderRole,
+        } = 56;
+        /// The broker closed the consumer because its queue was deleted, stopped or changed leader.
+        ConsumerClosed {
+            /// The consumer's handle.
+            consumer: ConsumerHandle,
+            /// The cause, and the new leader if known.
+            error: ErrorBody,
+        } = 41;
+        /// Keeps an idle connection alive.
+        Heartbeat = 42;
+        /// The last frame: why the broker closes the connection.
+        Goodbye(error: ErrorBody) = 43;
+        /// The next step of a multi-step login. [`Welcome`] follows when the login completes.
+        Challenge(data: LoginData) = 44;
+    }
 }
 
 /// Why a producer gets no more credit for now, even as its publishes complete (backpressure).

@@ -2,51 +2,49 @@
 //! queue's leader lacks, and orphaned logs, whose queues the coordinator does not know. Each broker
 //! answers for its own data directory.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
+use super::rules::{Rules, USE_SET_ASIDE, VIEW_CLUSTER, needs};
 use super::stats::record;
-use super::wire::unknown;
-use crate::frame::FrameError;
 use crate::ids::{BrokerId, Epoch, Offset, QueueId};
 use crate::names::{QueueName, VirtualHost};
 use crate::saved::SavedPage;
-use crate::wire::{Items, Reader, Wire, put_variant};
-
-/// The kind of the request and of its response.
-pub(super) const LEFTOVERS: u8 = 211;
+use crate::wire::wire_table;
 
 /// The most entries in each list of [`Leftovers`].
 pub const LEFTOVERS_LISTED_MAX: usize = 1_000;
 
-/// What to do with a broker's leftovers. Every request may be repeated.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LeftoversRequest {
-    /// Lists all leftovers, or the leftovers of the queue with this name or id.
-    List(Option<QueueName>),
-    /// Reads a page of a set-aside file.
-    Read {
-        /// The file's name.
-        file: String,
-        /// Zeros for the first page, and then [`SetAsidePage::next`].
-        from: (u64, Offset),
-    },
-    /// Deletes the set-aside file of this name.
-    DiscardFile(String),
-    /// Lets a [`WaitingReplica`] continue without setting its messages aside.
-    DiscardWaiting(QueueId),
-    /// Deletes this queue's log, if it is orphaned.
-    DropOrphan(QueueId),
+wire_table! {
+    /// What to do with a broker's leftovers. Every request may be repeated.
+    pub enum LeftoversRequest("leftovers step") -> Rules {
+        /// Lists all leftovers, or the leftovers of the queue with this name or id.
+        List(queue: Option<QueueName>) = 1 => needs(VIEW_CLUSTER);
+        /// Reads a page of a set-aside file.
+        Read {
+            /// The file's name.
+            file: String,
+            /// Zeros for the first page, and then [`SetAsidePage::next`].
+            from: (u64, Offset),
+        } = 2 => needs(USE_SET_ASIDE);
+        /// Deletes the set-aside file of this name.
+        DiscardFile(file: String) = 3 => needs(USE_SET_ASIDE);
+        /// Lets a [`WaitingReplica`] continue without setting its messages aside.
+        DiscardWaiting(id: QueueId) = 4 => needs(USE_SET_ASIDE);
+        /// Deletes this queue's log, if it is orphaned.
+        DropOrphan(id: QueueId) = 5 => needs(USE_SET_ASIDE);
+    }
 }
 
-/// The response to a [`LeftoversRequest`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LeftoversResponse {
-    /// The data is given up.
-    Done,
-    /// The answer to [`LeftoversRequest::List`].
-    Listed(Leftovers),
-    /// The answer to [`LeftoversRequest::Read`].
-    Page(SetAsidePage),
+wire_table! {
+    /// The response to a [`LeftoversRequest`].
+    pub enum LeftoversResponse("leftovers result") {
+        /// The data is given up.
+        Done = 1;
+        /// The answer to [`LeftoversRequest::List`].
+        Listed(leftovers: Leftovers) = 2;
+        /// The answer to [`LeftoversRequest::Read`].
+        Page(page: SetAsidePage) = 3;
+    }
 }
 
 record! {
@@ -137,56 +135,5 @@ record! {
         /// Two [identities](super::IDENTITY_BYTES) for each message: by origin and by key. Zeros
         /// stand for none.
         identities: Bytes,
-    }
-}
-
-impl Wire for LeftoversRequest {
-    fn put(&self, out: &mut BytesMut) {
-        match self {
-            LeftoversRequest::List(queue) => put_variant(out, 1, &[queue]),
-            LeftoversRequest::Read { file, from } => put_variant(out, 2, &[file, from]),
-            LeftoversRequest::DiscardFile(file) => put_variant(out, 3, &[file]),
-            LeftoversRequest::DiscardWaiting(id) => put_variant(out, 4, &[id]),
-            LeftoversRequest::DropOrphan(id) => put_variant(out, 5, &[id]),
-        }
-    }
-
-    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
-        let mut items = Items::begin(reader)?;
-        let request = match items.next("leftovers step")? {
-            1 => LeftoversRequest::List(items.next("List.queue")?),
-            2 => LeftoversRequest::Read {
-                file: items.next("Read.file")?,
-                from: items.next("Read.from")?,
-            },
-            3 => LeftoversRequest::DiscardFile(items.next("DiscardFile.file")?),
-            4 => LeftoversRequest::DiscardWaiting(items.next("DiscardWaiting.id")?),
-            5 => LeftoversRequest::DropOrphan(items.next("DropOrphan.id")?),
-            step => return Err(unknown("leftovers step", step)),
-        };
-        items.end()?;
-        Ok(request)
-    }
-}
-
-impl Wire for LeftoversResponse {
-    fn put(&self, out: &mut BytesMut) {
-        match self {
-            LeftoversResponse::Done => put_variant(out, 1, &[]),
-            LeftoversResponse::Listed(leftovers) => put_variant(out, 2, &[leftovers]),
-            LeftoversResponse::Page(page) => put_variant(out, 3, &[page]),
-        }
-    }
-
-    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
-        let mut items = Items::begin(reader)?;
-        let response = match items.next("leftovers result")? {
-            1 => LeftoversResponse::Done,
-            2 => LeftoversResponse::Listed(items.next("Listed.leftovers")?),
-            3 => LeftoversResponse::Page(items.next("Page.page")?),
-            result => return Err(unknown("leftovers result", result)),
-        };
-        items.end()?;
-        Ok(response)
     }
 }

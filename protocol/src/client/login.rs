@@ -4,11 +4,12 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Hello, Welcome};
+use super::{ClientFrame, Hello};
 use crate::frame::{FrameError, Problem};
 use crate::names::{UserName, VirtualHost};
 use crate::scram::Credentials;
-use crate::wire::{Items, Reader, Wire, put_array, put_uint, wire_enum, wire_struct};
+use crate::wire::Field::Plain;
+use crate::wire::{Emit, Items, Reader, Wire, put_array, wire_enum, wire_struct};
 
 /// The mechanism that sends the password itself. Requires TLS.
 pub const PLAIN: &str = "PLAIN";
@@ -133,24 +134,18 @@ fn take_key(reader: &mut Reader) -> Result<[u8; 32], FrameError> {
 
 /// The last two fields are written only for a login. Without them the frame is identical to that of
 /// a client without login support.
-pub(super) fn put_hello(out: &mut BytesMut, kind: u8, hello: &Hello) {
-    put_array(out, if hello.login.is_some() { 8 } else { 6 });
-    put_uint(out, kind.into());
-    let fields: [&dyn Wire; 5] = [
-        &hello.version_min,
-        &hello.version_max,
-        &hello.client_name,
-        &hello.heartbeat_ms,
-        &hello.virtual_host,
-    ];
-    fields.iter().for_each(|field| field.put(out));
-    if let Some(login) = &hello.login {
-        login.mechanism.put(out);
-        login.initial_response.put(out);
+pub(super) fn put_hello(emit: Emit<'_>, [kind]: [u8; 1], hello: &Hello) {
+    let Hello { version_min, version_max, client_name, heartbeat_ms, virtual_host, login } = hello;
+    let always: [&dyn Wire; 5] =
+        [version_min, version_max, client_name, heartbeat_ms, virtual_host];
+    let mut fields = Vec::from(always.map(Plain));
+    if let Some(login) = login {
+        fields.extend([Plain(&login.mechanism), Plain(&login.initial_response)]);
     }
+    emit(kind, &fields);
 }
 
-pub(super) fn take_hello(items: &mut Items<'_>) -> Result<Hello, FrameError> {
+pub(super) fn take_hello(items: &mut Items<'_>) -> Result<ClientFrame, FrameError> {
     let mut hello = Hello {
         version_min: items.next("Hello.version_min")?,
         version_max: items.next("Hello.version_max")?,
@@ -166,40 +161,5 @@ pub(super) fn take_hello(items: &mut Items<'_>) -> Result<Hello, FrameError> {
         let initial_response = initial_response.unwrap_or(LoginData(Bytes::new()));
         hello.login = Some(LoginStart { mechanism, initial_response });
     }
-    Ok(hello)
-}
-
-pub(super) fn put_welcome(out: &mut BytesMut, kind: u8, welcome: &Welcome) {
-    let optional: [&dyn Wire; 4] =
-        [&welcome.proof, &welcome.keyed, &welcome.schedules, &welcome.steps];
-    let is_set = [welcome.proof.is_some(), welcome.keyed, welcome.schedules, welcome.steps];
-    let optional = &optional[..is_set.iter().rposition(|set| *set).map_or(0, |last| last + 1)];
-    put_array(out, 8 + optional.len() as u32);
-    put_uint(out, kind.into());
-    let fields: [&dyn Wire; 7] = [
-        &welcome.version,
-        &welcome.cluster,
-        &welcome.broker,
-        &welcome.heartbeat_ms,
-        &welcome.frame_bytes_max,
-        &welcome.message_bytes_max,
-        &welcome.brokers,
-    ];
-    fields.iter().chain(optional).for_each(|field| field.put(out));
-}
-
-pub(super) fn take_welcome(items: &mut Items<'_>) -> Result<Welcome, FrameError> {
-    Ok(Welcome {
-        version: items.next("Welcome.version")?,
-        cluster: items.next("Welcome.cluster")?,
-        broker: items.next("Welcome.broker")?,
-        heartbeat_ms: items.next("Welcome.heartbeat_ms")?,
-        frame_bytes_max: items.next("Welcome.frame_bytes_max")?,
-        message_bytes_max: items.next("Welcome.message_bytes_max")?,
-        brokers: items.next("Welcome.brokers")?,
-        proof: items.next_or_default("Welcome.proof")?,
-        keyed: items.next_or_default("Welcome.keyed")?,
-        schedules: items.next_or_default("Welcome.schedules")?,
-        steps: items.next_or_default("Welcome.steps")?,
-    })
+    Ok(ClientFrame::Hello(hello))
 }

@@ -22,14 +22,15 @@ mod move_progress;
 mod parameters;
 mod partitions;
 mod policies;
+mod queue_options;
 mod quotas;
 mod recovery;
 mod relay;
-mod relay_codec;
+mod relay_forms;
 mod request;
-mod request_codec;
+mod request_forms;
 mod response;
-mod response_codec;
+mod rules;
 mod salvage;
 mod sessions;
 pub mod stats;
@@ -88,6 +89,9 @@ pub use move_progress::MoveProgress;
 pub use parameters::{Component, Parameter};
 pub use partitions::PartitionsRequest;
 pub use policies::{Policy, PolicyOptions};
+pub use queue_options::{
+    DeadLetters, Overflow, QueueClass, QueueLimits, QueueOptions, RetryDelays,
+};
 pub use quotas::{QuotaKind, QuotaUsage};
 pub use recovery::{
     IDENTITY_BYTES, IdentityPage, RecoveryRequest, RecoveryResponse, ReplicaEvidence, key_identity,
@@ -99,10 +103,10 @@ pub use relay::{
 };
 pub use request::{Claim, Drain, Request, StopStep};
 pub use response::{
-    AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, DeadLetters, MoveKind, Overflow,
-    PlannedMove, QueueClass, QueueCounts, QueueLimits, QueueOptions, QueueSummary, Response,
-    RetryDelays, Stuck, StuckQueues,
+    AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, MoveKind, PlannedMove,
+    QueueCounts, QueueSummary, Response, Stuck, StuckQueues,
 };
+pub use rules::{Permission, Rules, Source};
 pub use salvage::{
     DAMAGED_LOG, GAP_ROUTING_KEY, PLACEHOLDER_EXCHANGE, RemnantChunk, RemnantPart, RemnantRequest,
     SalvageReport, SalvageRequest,
@@ -113,6 +117,7 @@ pub use sessions::{
 };
 pub use step::{STEP_MESSAGES_MAX, STEP_TIMEOUT_MS_MAX, Step, StepPublish};
 pub use topology::{ExchangeDetails, Scanned, TopologyQuery};
+pub(crate) use wire::check_first_seq;
 pub use wire::{CLAIM_MESSAGES_MAX, SETTLE_RANGES_MAX};
 
 /// The client protocol versions that this build supports.

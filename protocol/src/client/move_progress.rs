@@ -1,5 +1,7 @@
 //! The progress of the controller's replica moves.
 
+use crate::wire::wire_struct;
+
 use std::time::Duration;
 
 /// The replica moves since the controller last had none in progress. Other brokers report zeros.
@@ -31,3 +33,5 @@ impl MoveProgress {
         self.elapsed_ms.saturating_mul(left).checked_div(self.done).map(Duration::from_millis)
     }
 }
+
+wire_struct!(MoveProgress { done, running, waiting, elapsed_ms });

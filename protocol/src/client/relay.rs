@@ -3,166 +3,174 @@
 
 use bytes::Bytes;
 
+use super::relay_forms::{
+    put_catch_up_on_log, put_close_for_shutdown, take_attach, take_catch_up, take_close,
+};
+use super::wire::check_ranges;
 use super::{Binding, Claim, ConsumerHistory, ExchangeKind};
+use crate::frame::FrameError;
 use crate::ids::{BrokerIncarnation, ConsumerHandle, Epoch, OffsetRange, QueueId};
 use crate::names::CursorName;
 use crate::publishing_ids::{Fence, PublisherName};
 use crate::stream::ReadTerms;
+use crate::wire::{wire_enum, wire_struct, wire_table};
 
-/// A request of a relay connection. Queues are named by id, so that a retry never reaches a newer
-/// queue of the same name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RelayRequest {
-    /// Attaches a consumer. Answered with `ConsumerAttached`.
-    Attach(RelayAttach),
-    /// Changes a consumer's flow control. Answered with `Done` once the leader has applied it,
-    /// after every delivery that it made before.
-    Regulate {
-        /// The consumer's handle.
-        consumer: ConsumerHandle,
-        /// The new limits.
-        flow: Flow,
-    },
-    /// Counts a queue's messages and consumers. Answered with `RelayCounts`.
-    Counts {
-        /// The queue.
-        queue: QueueId,
-        /// Counts as a use of the queue, which restarts its expiry.
-        touch: bool,
-        /// Answer only once everything that the leader accepted before is committed.
-        committed: bool,
-    },
-    /// Reads the first messages in a range without consuming them. Answered with `Browsed`.
-    Browse {
-        /// The queue.
-        queue: QueueId,
-        /// The offsets.
-        range: OffsetRange,
-    },
-    /// Reads a publisher's last id. Answered with `LastPublishingId` once that id is committed.
-    LastPublishingId {
-        /// The stream.
-        queue: QueueId,
-        /// The publisher.
-        name: PublisherName,
-    },
-    /// Lets the receiving broker's connected publishers pass a fence that is about to be set.
-    /// Answered with `Done` once none of its publishers of that name has earlier messages under
-    /// way.
-    AnnounceFence {
-        /// The stream.
-        queue: QueueId,
-        /// The fence.
-        fence: Fence,
-    },
-    /// Like `LastPublishingId`, but sets a fence first. Fails with `InUse` if the stream has
-    /// another fence than the previous one.
-    SetFence {
-        /// The stream.
-        queue: QueueId,
-        /// The fence.
-        fence: Fence,
-    },
-    /// Answered with `Done` once the offsets that the receiving broker's clients have stored are
-    /// committed or have failed.
-    FlushOffsets {
-        /// The stream.
-        queue: QueueId,
-    },
-    /// Removes the ready messages. Answered with `Purged`.
-    Purge {
-        /// The queue.
-        queue: QueueId,
-    },
-    /// Deletes a queue. Answered with `Purged`, which holds the number of ready messages.
-    Delete {
-        /// The queue.
-        queue: QueueId,
-        /// Refuse if the queue has consumers.
-        if_unused: bool,
-        /// Refuse if the queue has messages.
-        if_empty: bool,
-    },
-    /// Loads every declaration that the coordinator has committed. Answered with `Done`.
-    CatchUp,
-    /// `CatchUp` for a declaration that consists of these documents. A broker that has their versions
-    /// answers at once. Older brokers read it as `CatchUp`, and all do if the list is empty.
-    CatchUpOn(Vec<DocumentVersion>),
-    /// Answered with `Done` once the receiving broker has applied a topic log up to an offset. Older
-    /// brokers read it as `CatchUp`, so it is sent only once the upgrade is finalized.
-    CatchUpOnLog {
-        /// The topic log.
-        queue: QueueId,
-        /// The offset after the last record to apply.
-        end: u64,
-    },
-    /// Asks what the receiving broker knows of the sender. Answered with `PeerReport`.
-    CheckPeer {
-        /// The sender.
-        from: BrokerIncarnation,
-        /// The sender's role.
-        role: BrokerRole,
-    },
-    /// Writes the deferred creates and deletes of the receiving broker's server-named queues to the
-    /// coordinator. Answered with `Done`.
-    Flush,
-    /// Loads one committed declaration, usually without a request to the coordinator. Answered with
-    /// `Done`.
-    Announce(Box<Announcement>),
-    /// Loads a binding that was added to a page of a durable queue's bindings. Answered with
-    /// `Done`.
-    AnnounceBinding(Box<AddedBinding>),
-    /// A settle that requeues messages and states why. Answered with `Done` at once, and then
-    /// confirmed or refused like any other settle.
-    Requeue(RelayRequeue),
-    /// Detaches a consumer. Only the messages that reached its client count as requeued. Answered
-    /// with `Done`.
-    Close {
-        /// The consumer's handle.
-        consumer: ConsumerHandle,
-        /// The unsettled offsets that were written to the client, ascending. May be empty.
-        delivered: Vec<OffsetRange>,
-    },
-    /// `Close` because the consumer's broker stops, so no message is removed at its delivery limit.
-    /// Older brokers read it as `Close`.
-    CloseForShutdown {
-        /// The consumer's handle.
-        consumer: ConsumerHandle,
-        /// As in `Close`.
-        delivered: Vec<OffsetRange>,
-    },
-    /// `Attach` for a consumer that was attached before. Older brokers read it as `Attach`.
-    Reattach(RelayAttach, ConsumerHistory),
-    /// Sent by a new leader. Answered with `Done` once every consumer that the receiving broker
-    /// relays from the queue has attached to that leader or has ended.
-    AwaitConsumers {
-        /// The queue.
-        queue: QueueId,
-        /// The new leader.
-        leader: BrokerIncarnation,
-        /// Its epoch.
-        epoch: Epoch,
-    },
-    /// Attaches a reader of a stream. Answered with `ReaderAttached`.
-    Read(RelayAttach, Box<ReadTerms>),
-    /// `Attach` or `Reattach` for the consumer of the shovel or federation link with this id. A
-    /// link has one consumer at a time, whose messages return without counting as requeued.
-    AttachLink(RelayAttach, Option<ConsumerHistory>, u64),
-    /// Like `Requeue`, but it also annotates the messages, and may reject them instead.
-    Modify(RelayRequeue, Modification),
-    /// Fails with `Stale` if the broker's cache lacks a binding. One of the default exchange stands
-    /// for its queue.
-    CheckBinding(Box<Binding>),
-    /// Says that a client was told of no stored offset, because its cursor is at offset 0. Answered
-    /// with `Done`.
-    ExpectReplay {
-        /// The stream.
-        queue: QueueId,
-        /// The client's user and IP address.
-        client: String,
-        /// The cursor.
-        cursor: CursorName,
-    },
+wire_table! {
+    /// A request of a relay connection. Queues are named by id, so that a retry never reaches a
+    /// newer queue of the same name.
+    pub enum RelayRequest("request") {
+        /// Attaches a consumer. Answered with `ConsumerAttached`.
+        Attach(attach: RelayAttach [inline]) = 90, take: take_attach;
+        /// Changes a consumer's flow control. Answered with `Done` once the leader has applied it,
+        /// after every delivery that it made before.
+        Regulate {
+            /// The consumer's handle.
+            consumer: ConsumerHandle,
+            /// The new limits.
+            flow: Flow,
+        } = 91;
+        /// Counts a queue's messages and consumers. Answered with `RelayCounts`.
+        Counts {
+            /// The queue.
+            queue: QueueId,
+            /// Counts as a use of the queue, which restarts its expiry.
+            touch: bool,
+            /// Answer only once everything that the leader accepted before is committed.
+            committed: bool,
+        } = 92;
+        /// Reads the first messages in a range without consuming them. Answered with `Browsed`.
+        Browse {
+            /// The queue.
+            queue: QueueId,
+            /// The offsets.
+            range: OffsetRange,
+        } = 206;
+        /// Reads a publisher's last id. Answered with `LastPublishingId` once that id is committed.
+        LastPublishingId {
+            /// The stream.
+            queue: QueueId,
+            /// The publisher.
+            name: PublisherName,
+        } = 220;
+        /// Lets the receiving broker's connected publishers pass a fence that is about to be set.
+        /// Answered with `Done` once none of its publishers of that name has earlier messages under
+        /// way.
+        AnnounceFence {
+            /// The stream.
+            queue: QueueId,
+            /// The fence.
+            fence: Fence,
+        } = 227;
+        /// Like `LastPublishingId`, but sets a fence first. Fails with `InUse` if the stream has
+        /// another fence than the previous one.
+        SetFence {
+            /// The stream.
+            queue: QueueId,
+            /// The fence.
+            fence: Fence,
+        } = 228;
+        /// Answered with `Done` once the offsets that the receiving broker's clients have stored
+        /// are committed or have failed.
+        FlushOffsets {
+            /// The stream.
+            queue: QueueId,
+        } = 229;
+        /// Removes the ready messages. Answered with `Purged`.
+        Purge {
+            /// The queue.
+            queue: QueueId,
+        } = 93;
+        /// Deletes a queue. Answered with `Purged`, which holds the number of ready messages.
+        Delete {
+            /// The queue.
+            queue: QueueId,
+            /// Refuse if the queue has consumers.
+            if_unused: bool,
+            /// Refuse if the queue has messages.
+            if_empty: bool,
+        } = 94;
+        /// Loads every declaration that the coordinator has committed. Answered with `Done`.
+        CatchUp = 95, take: take_catch_up;
+        /// `CatchUp` for a declaration that consists of these documents. A broker that has their
+        /// versions answers at once. Older brokers read it as `CatchUp`, and all do if the list is
+        /// empty.
+        CatchUpOn(documents: Vec<DocumentVersion>) as 95;
+        /// Answered with `Done` once the receiving broker has applied a topic log up to an offset.
+        ///
+        CatchUpOnLog {
+            /// The topic log.
+            queue: QueueId,
+            /// The offset after the last record to apply.
+            end: u64,
+        } as 95, put: put_catch_up_on_log;
+        /// Asks what the receiving broker knows of the sender. Answered with `PeerReport`.
+        CheckPeer {
+            /// The sender.
+            from: BrokerIncarnation,
+            /// The sender's role.
+            role: BrokerRole,
+        } = 238;
+        /// Writes the deferred creates and deletes of the receiving broker's server-named queues to
+        /// the coordinator. Answered with `Done`.
+        Flush = 109;
+        /// Loads one committed declaration, usually without a request to the coordinator. Answered
+        /// with `Done`.
+        Announce(announcement: Box<Announcement> [inline]) = 107;
+        /// Loads a binding that was added to a page of a durable queue's bindings. Answered with
+        /// `Done`.
+        AnnounceBinding(added: Box<AddedBinding> [inline]) = 111;
+        /// A settle that requeues messages and states why. Answered with `Done` at once, and then
+        /// confirmed or refused like any other settle.
+        Requeue(requeue: RelayRequeue [inline]) = 122;
+        /// Detaches a consumer. Only the messages that reached its client count as requeued.
+        /// Answered with `Done`.
+        Close {
+            /// The consumer's handle.
+            consumer: ConsumerHandle,
+            /// The unsettled offsets that were written to the client, ascending. May be empty.
+            delivered: Vec<OffsetRange>,
+        } = 123, take: take_close;
+        /// `Close` because the consumer's broker stops, so no message is removed at its delivery
+        /// limit. Older brokers read it as `Close`.
+        CloseForShutdown {
+            /// The consumer's handle.
+            consumer: ConsumerHandle,
+            /// As in `Close`.
+            delivered: Vec<OffsetRange>,
+        } as 123, put: put_close_for_shutdown;
+        /// `Attach` for a consumer that was attached before. Older brokers read it as `Attach`.
+        Reattach(attach: RelayAttach [inline], history: ConsumerHistory) as 90;
+        /// Sent by a new leader. Answered with `Done` once every consumer that the receiving broker
+        /// relays from the queue has attached to that leader or has ended.
+        AwaitConsumers {
+            /// The queue.
+            queue: QueueId,
+            /// The new leader.
+            leader: BrokerIncarnation,
+            /// Its epoch.
+            epoch: Epoch,
+        } = 124;
+        /// Attaches a reader of a stream. Answered with `ReaderAttached`.
+        Read(attach: RelayAttach, terms: Box<ReadTerms>) = 66;
+        /// `Attach` or `Reattach` for the consumer of the shovel or federation link with this id. A
+        /// link has one consumer at a time, whose messages return without counting as requeued.
+        AttachLink(attach: RelayAttach [inline], history: Option<ConsumerHistory>, link: u64) as 90;
+        /// Like `Requeue`, but it also annotates the messages, and may reject them instead.
+        Modify(requeue: RelayRequeue, modification: Modification) = 198;
+        /// Fails with `Stale` if the broker's cache lacks a binding. One of the default exchange
+        /// stands for its queue.
+        CheckBinding(binding: Box<Binding>) = 237;
+        /// Says that a client was told of no stored offset, because its cursor is at offset 0.
+        /// Answered with `Done`.
+        ExpectReplay {
+            /// The stream.
+            queue: QueueId,
+            /// The client's user and IP address.
+            client: String,
+            /// The cursor.
+            cursor: CursorName,
+        } = 235;
+    }
 }
 
 /// A document in the coordinator, as a broker's cache has it.
@@ -317,4 +325,20 @@ pub struct RelayCounts {
     pub has_demand: bool,
     /// For a stream, the offset of its next message.
     pub stream_end: u64,
+}
+
+wire_struct!(RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow });
+wire_struct!(Announcement { definition, binding, source_kind });
+wire_struct!(AddedBinding { queue, page, version, binding, source_kind });
+wire_struct!(Flow { prefetch, bytes_total, cancelled; messages_total, drains });
+wire_struct!(Modification { rejects, annotations });
+wire_struct!(RelayCounts { ready, consumers; has_demand, stream_end });
+wire_struct!(RelayRequeue { consumer, number, epoch, cause, ranges } checked_by check_requeue);
+wire_struct!(DocumentVersion { path, version });
+wire_struct!(PeerReport { role, may_have_skipped, is_unregistered });
+wire_enum!(BrokerRole "broker role" { Starting = 1, Serving = 2, LeftBehind = 3 });
+wire_enum!(RequeueCause "requeue cause" { Failed = 1, Returned = 2, Unsent = 3, Released = 4 });
+
+fn check_requeue(requeue: &RelayRequeue) -> Result<(), FrameError> {
+    check_ranges(&requeue.ranges).map_err(|error| error.at("RelayRequeue.ranges"))
 }

@@ -1,172 +1,176 @@
-//! Broker responses, and the queue and broker descriptions that they carry.
+//! The table of broker responses, and the queue and broker descriptions that they carry.
 
-use super::Deduplication;
 use super::stats::StatsResponse;
 use super::{
-    AccountResponse, AffectedQueues, AmqpDeclaration, Binding, Browsed, Destination, Drain,
-    ElectionReport, ExchangeKind, ExchangeSummary, HealthReport, Lifetime, Policy, QueueBinding,
-    QueueCondition, QuotaUsage, RelayCounts, ReplicaStatus, UserSummary,
+    AccountResponse, AffectedQueues, AmqpDeclaration, Binding, Browsed, DeadLetters, Destination,
+    Drain, ElectionReport, ExchangeKind, ExchangeSummary, HealthReport, Lifetime, Policy,
+    QueueBinding, QueueClass, QueueCondition, QueueLimits, QueueOptions, QuotaUsage, RelayCounts,
+    ReplicaStatus, UserSummary,
 };
 use crate::error::BrokerAddress;
-use crate::groups::GroupBy;
 use crate::ids::{BrokerId, ClusterId, Epoch, Offset, OffsetRange, QueueId};
-use crate::names::{ExchangeName, PolicyName, QueueName, RoutingKey, UserName, VirtualHost};
+use crate::names::{ExchangeName, PolicyName, QueueName, UserName, VirtualHost};
 use crate::scram::Credentials;
+use crate::wire::{wire_enum, wire_struct, wire_table};
 
-/// A response to a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Response {
-    /// Success, with no result data.
-    Done,
-    /// The queue that was declared.
-    Declared {
-        /// Whether this request created the queue.
-        created: bool,
-        /// The queue's configuration and state.
-        queue: Box<QueueSummary>,
-        /// A warning for the user, such as fewer replicas than requested.
-        warning: Option<String>,
-    },
-    /// The queue was purged.
-    Purged {
-        /// The number of messages removed.
-        messages: u64,
-    },
-    /// Exchanges, sorted by name.
-    Exchanges(Vec<(ExchangeName, ExchangeKind)>),
-    /// A page of queues, sorted by name. Continue after the last name until a page is empty.
-    Queues(Vec<QueueSummary>),
-    /// One queue.
-    Queue {
-        /// The queue's configuration and leader.
-        summary: Box<QueueSummary>,
-        /// The queue's message counters.
-        counts: Box<QueueCounts>,
-    },
-    /// Queue bindings by routing key.
-    Bindings(Vec<QueueBinding>),
-    /// Exchanges with their options, sorted by name.
-    ExchangeSummaries(Vec<ExchangeSummary>),
-    /// Bindings of every kind.
-    AllBindings(Vec<Binding>),
-    /// One run of bindings.
-    ScannedBindings(Box<super::Scanned<Binding, Binding>>),
-    /// One run of exchanges.
-    ScannedExchanges(Box<super::Scanned<super::ExchangeDetails, ExchangeName>>),
-    /// The cluster status.
-    Cluster(ClusterStatus),
-    /// A page of queues with their declared options, sorted by name. Continue after the last name
-    /// until a page is empty.
-    Definitions(Vec<(QueueName, QueueOptions)>),
-    /// Cluster-wide settings as key-value pairs, sorted by key.
-    Settings(Vec<(String, String)>),
-    /// A queue's detailed replication state.
-    Condition(Box<QueueCondition>),
-    /// The status of one replica.
-    Replica(Box<ReplicaStatus>),
-    /// Recent leader elections, newest first.
-    Elections(Vec<ElectionReport>),
-    /// The coordinator has stored the unclean leader election. Carries the resulting queue state.
-    Recovered(Box<QueueSummary>),
-    /// Health issues that need an operator.
-    Attention(Box<HealthReport>),
-    /// Users, sorted by name.
-    Users(Vec<UserSummary>),
-    /// Password verifiers, sorted by user name.
-    Credentials(Vec<(UserName, Credentials)>),
-    /// A page of browsed messages.
-    Browsed(Browsed),
-    /// Quota usage and limits.
-    Counted(Vec<QuotaUsage>),
-    /// The progress of replica moves.
-    MoveProgress(super::MoveProgress),
-    /// The brokers' loads and the controller's moves.
-    Balance(Box<super::BalanceReport>),
-    /// Where a queue is meant to be.
-    Placement(super::Placement),
-    /// One broker's load.
-    Load(super::LoadReport),
-    /// The broker's replicas that overrun their share of its memory for indexes.
-    IndexOverruns(super::AffectedQueues),
-    /// The blocked transfer targets of the queues that the broker leads.
-    BlockedTransfers(Vec<super::stats::BlockedTransfer>),
-    /// The live brokers' racks and degradations.
-    BrokerConditions(Box<super::stats::BrokerConditions>),
-    /// The cluster has the newest metadata format.
-    UpgradeFinalized {
-        /// The format before the request.
-        previous: u32,
-        /// The format now.
-        format: u32,
-    },
-    /// The producer may publish; credit follows.
-    ProducerAttached {
-        /// The broker will report routes, as requested, and supports mandatory publishes.
-        routes: bool,
-    },
-    /// The planned rebalancing moves, in order.
-    Plan {
-        /// The first moves.
-        moves: Vec<PlannedMove>,
-        /// Whether more moves are planned than are listed.
-        more: bool,
-    },
-    /// Queues with a replica or leadership that no broker can accept.
-    Stuck(Stuck),
-    /// A reply queue was created.
-    Exclusive {
-        /// The generated queue name.
-        queue: QueueName,
-    },
-    /// The virtual host's policies, sorted by name.
-    Policies(Vec<Policy>),
-    /// A pull has completed.
-    Pulled {
-        /// Messages assigned to the consumer by all pulls since it attached. The last ones may
-        /// still be in transit.
-        total: u64,
-        /// The ready messages that are left. Only a relay is told, and not by a broker of 0.1.8.
-        ready: Option<u64>,
-    },
-    /// The messages that a consumer acquired by offset.
-    Taken {
-        /// The epoch to use when settling them.
-        epoch: Epoch,
-        /// The offsets that the consumer now holds. No deliveries are sent for them.
-        held: Vec<OffsetRange>,
-    },
-    /// The consumer is attached; deliveries follow.
-    ConsumerAttached(ConsumerAttached),
-    /// Cluster-wide statistics.
-    Stats(StatsResponse),
-    /// The response to a request about accounts, virtual hosts or policy details.
-    Accounts(AccountResponse),
-    /// A queue's counts, for a relay connection.
-    RelayCounts(RelayCounts),
-    /// What a broker knows of the peer that asks, for a relay connection.
-    PeerReport(super::PeerReport),
-    /// A publisher's last id, if the stream knows the publisher, for a relay connection.
-    LastPublishingId(Option<u64>),
-    /// A page of the exchanges and queues that were declared over AMQP.
-    AmqpDeclarations(Vec<(Destination, AmqpDeclaration)>),
-    /// The response to a request about scheduled messages or groups.
-    Backlog(super::BacklogResponse),
-    /// The response to a step of a backup or a restore.
-    Backup(Box<super::BackupResponse>),
-    /// The response to a request about MQTT sessions or retained messages.
-    Sessions(Box<super::SessionsResponse>),
-    /// A reader of a stream is attached.
-    ReaderAttached(crate::stream::ReaderAttached),
-    /// What a salvage keeps and loses.
-    Salvaged(Box<super::SalvageReport>),
-    /// Partitioned streams, by name.
-    PartitionedStreams(Vec<crate::partitions::PartitionedStream>),
-    /// The answer about a broker's set-aside messages and orphaned logs.
-    Leftovers(Box<super::LeftoversResponse>),
-    /// A piece of what is left of a queue's log.
-    Remnant(super::RemnantChunk),
-    /// The result of a step of a recovery.
-    Recovery(Box<super::RecoveryResponse>),
+wire_table! {
+    /// A response to a request.
+    pub enum Response("response") {
+        /// Success, with no result data.
+        Done = 1;
+        /// The queue that was declared.
+        Declared {
+            /// Whether this request created the queue.
+            created: bool,
+            /// The queue's configuration and state.
+            queue: Box<QueueSummary>,
+            /// A warning for the user, such as fewer replicas than requested.
+            warning: Option<String>,
+        } = 2;
+        /// The queue was purged.
+        Purged {
+            /// The number of messages removed.
+            messages: u64,
+        } = 3;
+        /// Exchanges, sorted by name.
+        Exchanges(exchanges: Vec<(ExchangeName, ExchangeKind)>) = 4;
+        /// A page of queues, sorted by name. Continue after the last name until a page is empty.
+        Queues(queues: Vec<QueueSummary>) = 5;
+        /// One queue.
+        Queue {
+            /// The queue's configuration and leader.
+            summary: Box<QueueSummary>,
+            /// The queue's message counters.
+            counts: Box<QueueCounts>,
+        } = 6;
+        /// Queue bindings by routing key.
+        Bindings(bindings: Vec<QueueBinding>) = 7;
+        /// Exchanges with their options, sorted by name.
+        ExchangeSummaries(exchanges: Vec<ExchangeSummary>) = 71;
+        /// Bindings of every kind.
+        AllBindings(bindings: Vec<Binding>) = 74;
+        /// One run of bindings.
+        ScannedBindings(run: Box<super::Scanned<Binding, Binding>>) = 140;
+        /// One run of exchanges.
+        ScannedExchanges(run: Box<super::Scanned<super::ExchangeDetails, ExchangeName>>) = 141;
+        /// The cluster status.
+        Cluster(status: ClusterStatus [inline]) = 8;
+        /// A page of queues with their declared options, sorted by name. Continue after the last
+        /// name until a page is empty.
+        Definitions(queues: Vec<(QueueName, QueueOptions)>) = 31;
+        /// Cluster-wide settings as key-value pairs, sorted by key.
+        Settings(settings: Vec<(String, String)>) = 30;
+        /// A queue's detailed replication state.
+        Condition(condition: Box<QueueCondition> [inline]) = 18;
+        /// The status of one replica.
+        Replica(status: Box<ReplicaStatus> [inline]) = 19;
+        /// Recent leader elections, newest first.
+        Elections(elections: Vec<ElectionReport>) = 20;
+        /// The coordinator has stored the unclean leader election. Carries the resulting queue
+        /// state.
+        Recovered(queue: Box<QueueSummary>) = 21;
+        /// Health issues that need an operator.
+        Attention(report: Box<HealthReport> [inline]) = 22;
+        /// Users, sorted by name.
+        Users(users: Vec<UserSummary>) = 23;
+        /// Password verifiers, sorted by user name.
+        Credentials(users: Vec<(UserName, Credentials)>) = 24;
+        /// A page of browsed messages.
+        Browsed(page: Browsed [inline]) = 50;
+        /// Quota usage and limits.
+        Counted(quotas: Vec<QuotaUsage>) = 52;
+        /// The progress of replica moves.
+        MoveProgress(progress: super::MoveProgress [inline]) = 125;
+        /// The brokers' loads and the controller's moves.
+        Balance(report: Box<super::BalanceReport>) = 160;
+        /// Where a queue is meant to be.
+        Placement(placement: super::Placement) = 161;
+        /// One broker's load.
+        Load(report: super::LoadReport) = 162;
+        /// The broker's replicas that overrun their share of its memory for indexes.
+        IndexOverruns(queues: super::AffectedQueues) = 55;
+        /// The blocked transfer targets of the queues that the broker leads.
+        BlockedTransfers(transfers: Vec<super::stats::BlockedTransfer>) = 58;
+        /// The live brokers' racks and degradations.
+        BrokerConditions(conditions: Box<super::stats::BrokerConditions> [inline]) = 57;
+        /// The cluster has the newest metadata format.
+        UpgradeFinalized {
+            /// The format before the request.
+            previous: u32,
+            /// The format now.
+            format: u32,
+        } = 108;
+        /// The producer may publish; credit follows.
+        ProducerAttached {
+            /// The broker will report routes, as requested, and supports mandatory publishes.
+            routes: bool [optional],
+        } = 9;
+        /// The planned rebalancing moves, in order.
+        Plan {
+            /// The first moves.
+            moves: Vec<PlannedMove>,
+            /// Whether more moves are planned than are listed.
+            more: bool,
+        } = 40;
+        /// Queues with a replica or leadership that no broker can accept.
+        Stuck(stuck: Stuck [inline]) = 56;
+        /// A reply queue was created.
+        Exclusive {
+            /// The generated queue name.
+            queue: QueueName,
+        } = 80;
+        /// The virtual host's policies, sorted by name.
+        Policies(policies: Vec<Policy>) = 83;
+        /// A pull has completed.
+        Pulled {
+            /// Messages assigned to the consumer by all pulls since it attached. The last ones may
+            /// still be in transit.
+            total: u64,
+            /// The ready messages that are left. Only a relay is told.
+            ready: Option<u64> [optional],
+        } = 85;
+        /// The messages that a consumer acquired by offset.
+        Taken {
+            /// The epoch to use when settling them.
+            epoch: Epoch,
+            /// The offsets that the consumer now holds. No deliveries are sent for them.
+            held: Vec<OffsetRange>,
+        } = 87;
+        /// The consumer is attached; deliveries follow.
+        ConsumerAttached(attached: ConsumerAttached [inline]) = 10;
+        /// A queue's counts, for a relay connection.
+        RelayCounts(counts: RelayCounts [inline]) = 92;
+        /// What a broker knows of the peer that asks, for a relay connection.
+        PeerReport(report: super::PeerReport [inline]) = 238;
+        /// A publisher's last id, if the stream knows the publisher, for a relay connection.
+        LastPublishingId(id: Option<u64>) = 220;
+        /// A page of the exchanges and queues that were declared over AMQP.
+        AmqpDeclarations(page: Vec<(Destination, AmqpDeclaration)>) = 96;
+        /// The response to a step of a backup or a restore.
+        Backup(result: Box<super::BackupResponse>) = 59;
+        /// The response to a request about MQTT sessions or retained messages.
+        Sessions(result: Box<super::SessionsResponse>) = 77;
+        /// A reader of a stream is attached.
+        ReaderAttached(attached: crate::stream::ReaderAttached [inline]) = 65;
+        /// What a salvage keeps and loses.
+        Salvaged(report: Box<super::SalvageReport>) = 67;
+        /// Partitioned streams, by name.
+        PartitionedStreams(streams: Vec<crate::partitions::PartitionedStream>) = 224;
+        /// The answer about a broker's set-aside messages and orphaned logs.
+        Leftovers(result: Box<super::LeftoversResponse>) = 211;
+        /// A piece of what is left of a queue's log.
+        Remnant(chunk: super::RemnantChunk) = 68;
+        /// The result of a step of a recovery.
+        Recovery(result: Box<super::RecoveryResponse>) = 226;
+    }
+    nested {
+        /// Cluster-wide statistics.
+        Stats(response: StatsResponse);
+        /// The response to a request about accounts, virtual hosts or policy details.
+        Accounts(response: AccountResponse);
+        /// The response to a request about scheduled messages or groups.
+        Backlog(response: super::BacklogResponse);
+    }
 }
 
 /// The result of attaching a consumer.
@@ -227,168 +231,6 @@ pub enum MoveKind {
     Leadership,
     /// A replica.
     Copy,
-}
-
-/// Queue declaration options.
-///
-/// `group_by` and `deduplication` travel as the arguments of an
-/// [`AmqpDeclaration`](super::AmqpDeclaration), so they are `None` in options that a broker lists.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct QueueOptions {
-    /// Requested replica count, 1 to 7. A higher `default-replicas` of the cluster replaces 3.
-    pub replicas: u8,
-    /// Minimum in-sync replicas for a confirm. `None` means a majority of the replicas.
-    pub min_isr: Option<u8>,
-    /// Fail if there are fewer live brokers than replicas.
-    pub strict: bool,
-    /// The queue's precedence when disk space is low.
-    pub class: QueueClass,
-    /// Deliver to one consumer at a time; the others wait until it detaches.
-    pub single_active_consumer: bool,
-    /// TTL, length, priority and redelivery options.
-    pub limits: QueueLimits,
-    /// Dead-letter routing.
-    pub dead_letters: DeadLetters,
-    /// Automatic deletion options.
-    pub lifetime: Lifetime,
-    /// Deliver each group's messages one at a time and in order. Excludes priorities and a single
-    /// active consumer.
-    pub group_by: Option<GroupBy>,
-    /// Confirm and drop duplicates.
-    pub deduplication: Option<Deduplication>,
-}
-
-/// Dead-letter routing for messages that are rejected, expire, exceed the delivery limit or are
-/// dropped on overflow.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct DeadLetters {
-    /// The dead-letter exchange. `None` discards the messages.
-    pub exchange: Option<ExchangeName>,
-    /// The routing key for dead letters. `None` keeps each message's original key.
-    pub routing_key: Option<RoutingKey>,
-}
-
-/// A queue's TTL, length, priority and redelivery options.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct QueueLimits {
-    /// Message TTL in milliseconds; `None` means no expiry. A shorter per-message TTL takes
-    /// precedence.
-    pub message_ttl_ms: Option<u64>,
-    /// Maximum requeues of a message; a poison message that exceeds it is removed. `None`, or 0 in
-    /// a request, means unlimited. With a dead-letter exchange the default is 20, and only 0 means
-    /// unlimited.
-    pub delivery_limit: Option<u32>,
-    /// Maximum number of ready messages; `None` means unlimited. Messages held by consumers do not
-    /// count.
-    pub max_length: Option<u64>,
-    /// Maximum total bytes of ready messages, headers and bodies; `None` means unlimited.
-    pub max_bytes: Option<u64>,
-    /// What happens when a length or size limit is exceeded.
-    pub overflow: Overflow,
-    /// The highest priority level, 1 to [`crate::message::PRIORITY_MAX`]; higher message priorities
-    /// are capped to it. `None` means FIFO delivery.
-    pub max_priority: Option<u8>,
-    /// Backoff before a requeued message is redelivered; `None` redelivers immediately.
-    pub retries: Option<RetryDelays>,
-}
-
-/// Exponential backoff for redelivering requeued messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct RetryDelays {
-    /// Delay after the first requeue, in milliseconds. Must be above 0.
-    pub first_ms: u64,
-    /// Multiplier for each further requeue, in percent: 200 doubles the delay. At least 100.
-    pub factor_percent: u32,
-    /// Maximum random variation in either direction, 0 to 100 percent, to spread out retries.
-    pub jitter_percent: u8,
-    /// Maximum delay in milliseconds.
-    pub most_ms: u64,
-}
-
-impl std::fmt::Display for RetryDelays {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let RetryDelays { first_ms, factor_percent, jitter_percent, most_ms } = self;
-        write!(
-            f,
-            "first_ms {first_ms}, factor_percent {factor_percent}, jitter_percent {jitter_percent}, most_ms {most_ms}"
-        )
-    }
-}
-
-/// What a queue does at its length or size limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Overflow {
-    /// Accept new messages and drop the oldest ready ones.
-    #[default]
-    DropHead,
-    /// Reject new messages with [`crate::error::ErrorCode::QueueFull`].
-    RejectPublish,
-}
-
-impl Overflow {
-    /// Every variant.
-    pub const EVERY: [Overflow; 2] = [Overflow::DropHead, Overflow::RejectPublish];
-
-    /// The name that RabbitMQ uses.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Overflow::DropHead => "drop-head",
-            Overflow::RejectPublish => "reject-publish",
-        }
-    }
-
-    /// Looks up a variant by name.
-    #[must_use]
-    pub fn named(name: &str) -> Option<Overflow> {
-        Overflow::EVERY.into_iter().find(|overflow| overflow.name() == name)
-    }
-}
-
-impl std::fmt::Display for Overflow {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-/// A queue's precedence when its leader's disk fills: publishes to lower classes are rejected
-/// first. Settles and deletes are always accepted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum QueueClass {
-    /// Rejected below `disk-free-warn`, where producer throttling starts.
-    Bulk,
-    /// Rejected below `disk-free-min`.
-    #[default]
-    Standard,
-    /// Rejected below half of `disk-free-min`.
-    Vital,
-}
-
-impl std::fmt::Display for QueueClass {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            QueueClass::Bulk => "bulk",
-            QueueClass::Standard => "standard",
-            QueueClass::Vital => "vital",
-        })
-    }
-}
-
-impl Default for QueueOptions {
-    fn default() -> Self {
-        QueueOptions {
-            replicas: 3,
-            min_isr: None,
-            strict: false,
-            class: QueueClass::Standard,
-            single_active_consumer: false,
-            limits: QueueLimits::default(),
-            dead_letters: DeadLetters::default(),
-            lifetime: Lifetime::default(),
-            group_by: None,
-            deduplication: None,
-        }
-    }
 }
 
 /// A queue's metadata as stored in the coordinator.
@@ -534,3 +376,42 @@ pub struct AbsentBroker {
     /// The broker's drain mode, if any.
     pub drain: Option<Drain>,
 }
+
+wire_struct!(QueueSummary { name, id, replicas, in_sync, min_isr, leader, epoch; class, tainted, single_active_consumer, limits, dead_letters, lifetime, policy, consumer_timeout_ms });
+wire_struct!(QueueCounts {
+    enqueued,
+    ready,
+    delivered,
+    settled,
+    purged,
+    consumers,
+    bytes,
+    high_watermark,
+    log_end;
+    expired,
+    undeliverable,
+    dropped,
+    dead_lettered,
+    dead_letters_waiting,
+    delayed,
+    step_messages,
+});
+wire_struct!(ClusterStatus {
+    cluster,
+    brokers,
+    coordinator_connected,
+    session_timeout_ms,
+    queues,
+    queues_without_leader,
+    queues_under_replicated,
+    absent,
+    controller;
+    tombstones,
+});
+wire_struct!(BrokerStatus { address, incarnation, version, leads, copies, drain });
+wire_struct!(AbsentBroker { broker, copies, drain });
+wire_struct!(PlannedMove { virtual_host, queue, what, from, to });
+wire_struct!(Stuck { takers, queues });
+wire_struct!(StuckQueues { what, missing, copies, queues });
+wire_struct!(ConsumerAttached { epoch, queue, held, settled });
+wire_enum!(MoveKind "kind of move" { Leadership = 1, Copy = 2 });

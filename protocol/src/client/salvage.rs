@@ -8,10 +8,6 @@ use crate::ids::{BrokerId, Epoch, Offset, OffsetRange, QueueId};
 use crate::names::QueueName;
 use crate::wire::{wire_enum, wire_struct};
 
-/// The kinds of the requests and of their responses.
-pub(super) const SALVAGE: u8 = 67;
-pub(super) const READ_REMNANT: u8 = 68;
-
 /// How [`ReplicaDetail::why`] begins for a replica whose log is corrupt.
 pub const DAMAGED_LOG: &str = "its log on this broker is damaged";
 

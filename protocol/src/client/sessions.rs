@@ -1,51 +1,55 @@
 //! Operators' requests for MQTT sessions and retained messages. Any broker answers them, for the
 //! connection's virtual host.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
+use super::rules::Permission::Compound;
+use super::rules::Source::{Memory, Statistics};
+use super::rules::{Rules, needs};
 use super::stats::record;
-use super::wire::unknown;
 use crate::frame::FrameError;
 use crate::ids::BrokerId;
 use crate::names::VirtualHost;
-use crate::wire::{Items, Reader, Wire, put_variant, wire_struct};
+use crate::wire::{Fields, Items, Wire, wire_struct, wire_table};
 
-/// The kind of the request and of its response.
-pub(super) const SESSIONS: u8 = 77;
-
-/// A request about sessions or retained messages.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SessionsRequest {
-    /// Counts what each virtual host holds.
-    Totals,
-    /// Lists the sessions whose client id or user contains the filter, by client id.
-    Sessions(TopicQuery),
-    /// Lists the retained messages that match an MQTT topic filter, by topic.
-    Retained(TopicQuery),
-    /// Ends the session with this client id, and closes its connection. Answered with `Changed`.
-    DeleteSession(String),
-    /// Deletes the retained messages that match an MQTT topic filter. Answered with `Changed`.
-    DeleteRetained(String),
-    /// Reads a part of a snapshot, which the request for offset 0 takes. Answered with `Exported`.
-    Export {
-        /// A random number that all parts share.
-        id: u64,
-        /// The number of bytes read so far.
-        offset: u64,
-    },
-    /// Sends a part of a snapshot. Answered with `Received`, or with `Changed` if it is the last.
-    Import(SnapshotPart),
-    /// Ends sessions whose clients are not connected. Answered with `Changed`.
-    DeleteOffline {
-        /// A part of the client id or of the user's name.
-        filter: String,
-        /// The least time since the client's last connection ended.
-        offline_ms: u64,
-        /// Only counts the sessions.
-        dry_run: bool,
-    },
-    /// Stores a message in one session that was imported from RabbitMQ. Answered with `Changed`.
-    Append(MovedMessage),
+wire_table! {
+    /// A request about sessions or retained messages.
+    pub enum SessionsRequest("sessions operation") -> Rules {
+        /// Counts what each virtual host holds.
+        Totals = 1 => needs(Compound).lookup(Memory);
+        /// Lists the sessions whose client id or user contains the filter, by client id.
+        Sessions(query: TopicQuery) = 2 => needs(Compound).lookup(Statistics);
+        /// Lists the retained messages that match an MQTT topic filter, by topic.
+        Retained(query: TopicQuery) = 3 => needs(Compound).lookup(Statistics);
+        /// Ends the session with this client id, and closes its connection. Answered with
+        /// `Changed`.
+        DeleteSession(client_id: String) = 4 => needs(Compound);
+        /// Deletes the retained messages that match an MQTT topic filter. Answered with `Changed`.
+        DeleteRetained(filter: String) = 5 => needs(Compound);
+        /// Reads a part of a snapshot, which the request for offset 0 takes. Answered with
+        /// `Exported`.
+        Export {
+            /// A random number that all parts share.
+            id: u64,
+            /// The number of bytes read so far.
+            offset: u64,
+        } = 6 => needs(Compound);
+        /// Sends a part of a snapshot. Answered with `Received`, or with `Changed` if it is the
+        /// last.
+        Import(part: SnapshotPart) = 7 => needs(Compound);
+        /// Ends sessions whose clients are not connected. Answered with `Changed`.
+        DeleteOffline {
+            /// A part of the client id or of the user's name.
+            filter: String,
+            /// The least time since the client's last connection ended.
+            offline_ms: u64,
+            /// Only counts the sessions.
+            dry_run: bool,
+        } = 8 => needs(Compound);
+        /// Stores a message in one session that was imported from RabbitMQ. Answered with
+        /// `Changed`.
+        Append(message: MovedMessage) = 9 => needs(Compound);
+    }
 }
 
 /// A message that has waited for an MQTT session in RabbitMQ.
@@ -63,21 +67,22 @@ pub struct MovedMessage {
     pub body: Bytes,
 }
 
-/// The response to a [`SessionsRequest`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SessionsResponse {
-    /// One row for each virtual host that has a topic log.
-    Totals(Vec<TopicTotals>),
-    /// A page of sessions.
-    Sessions(TopicPage<SessionSummary>),
-    /// A page of retained messages.
-    Retained(TopicPage<RetainedMessage>),
-    /// The number of sessions and retained messages that were deleted or added.
-    Changed(u64),
-    /// A part of a snapshot. The snapshot is empty if the virtual host has no topic log.
-    Exported(SnapshotPart),
-    /// The broker awaits the next part, of at most this many bytes.
-    Received(u32),
+wire_table! {
+    /// The response to a [`SessionsRequest`].
+    pub enum SessionsResponse("sessions result") {
+        /// One row for each virtual host that has a topic log.
+        Totals(hosts: Vec<TopicTotals>) = 1;
+        /// A page of sessions.
+        Sessions(page: TopicPage<SessionSummary> [inline]) = 2;
+        /// A page of retained messages.
+        Retained(page: TopicPage<RetainedMessage> [inline]) = 3;
+        /// The number of sessions and retained messages that were deleted or added.
+        Changed(count: u64) = 4;
+        /// A part of a snapshot. The snapshot is empty if the virtual host has no topic log.
+        Exported(part: SnapshotPart) = 5;
+        /// The broker awaits the next part, of at most this many bytes.
+        Received(bytes_max: u32) = 6;
+    }
 }
 
 /// Selects a page of sessions or retained messages.
@@ -209,77 +214,17 @@ wire_struct!(MovedMessage { client_id, topic, headers, ttl_ms, body });
 wire_struct!(TopicQuery { filter, after, limit });
 wire_struct!(SnapshotPart { id, total, offset, bytes });
 
-impl Wire for SessionsRequest {
-    fn put(&self, out: &mut BytesMut) {
-        match self {
-            SessionsRequest::Totals => put_variant(out, 1, &[]),
-            SessionsRequest::Sessions(query) => put_variant(out, 2, &[query]),
-            SessionsRequest::Retained(query) => put_variant(out, 3, &[query]),
-            SessionsRequest::DeleteSession(client_id) => put_variant(out, 4, &[client_id]),
-            SessionsRequest::DeleteRetained(filter) => put_variant(out, 5, &[filter]),
-            SessionsRequest::Export { id, offset } => put_variant(out, 6, &[id, offset]),
-            SessionsRequest::Import(part) => put_variant(out, 7, &[part]),
-            SessionsRequest::Append(message) => put_variant(out, 9, &[message]),
-            SessionsRequest::DeleteOffline { filter, offline_ms, dry_run } => {
-                put_variant(out, 8, &[filter, offline_ms, dry_run]);
-            }
-        }
+impl<T: Wire> Fields for TopicPage<T> {
+    fn count(&self) -> u32 {
+        2
     }
 
-    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
-        let mut items = Items::begin(reader)?;
-        let request = match items.next("sessions operation")? {
-            1 => SessionsRequest::Totals,
-            2 => SessionsRequest::Sessions(items.next("Sessions.query")?),
-            3 => SessionsRequest::Retained(items.next("Retained.query")?),
-            4 => SessionsRequest::DeleteSession(items.next("DeleteSession.client_id")?),
-            5 => SessionsRequest::DeleteRetained(items.next("DeleteRetained.filter")?),
-            6 => SessionsRequest::Export {
-                id: items.next("Export.id")?,
-                offset: items.next("Export.offset")?,
-            },
-            7 => SessionsRequest::Import(items.next("Import.part")?),
-            8 => SessionsRequest::DeleteOffline {
-                filter: items.next("DeleteOffline.filter")?,
-                offline_ms: items.next("DeleteOffline.offline_ms")?,
-                dry_run: items.next("DeleteOffline.dry_run")?,
-            },
-            9 => SessionsRequest::Append(items.next("Append.message")?),
-            operation => return Err(unknown("sessions operation", operation)),
-        };
-        items.end()?;
-        Ok(request)
-    }
-}
-
-impl Wire for SessionsResponse {
-    fn put(&self, out: &mut BytesMut) {
-        match self {
-            SessionsResponse::Totals(hosts) => put_variant(out, 1, &[hosts]),
-            SessionsResponse::Sessions(page) => put_variant(out, 2, &[&page.items, &page.next]),
-            SessionsResponse::Retained(page) => put_variant(out, 3, &[&page.items, &page.next]),
-            SessionsResponse::Changed(count) => put_variant(out, 4, &[count]),
-            SessionsResponse::Exported(part) => put_variant(out, 5, &[part]),
-            SessionsResponse::Received(bytes_max) => put_variant(out, 6, &[bytes_max]),
-        }
+    fn put_fields(&self, out: &mut bytes::BytesMut) {
+        self.items.put(out);
+        self.next.put(out);
     }
 
-    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
-        let mut items = Items::begin(reader)?;
-        let response = match items.next("sessions result")? {
-            1 => SessionsResponse::Totals(items.next("Totals.hosts")?),
-            2 => SessionsResponse::Sessions(take_page(&mut items)?),
-            3 => SessionsResponse::Retained(take_page(&mut items)?),
-            4 => SessionsResponse::Changed(items.next("Changed.count")?),
-            5 => SessionsResponse::Exported(items.next("Exported.part")?),
-            6 => SessionsResponse::Received(items.next("Received.bytes_max")?),
-            result => return Err(unknown("sessions result", result)),
-        };
-        items.end()?;
-        Ok(response)
+    fn take_fields(items: &mut Items<'_>) -> Result<TopicPage<T>, FrameError> {
+        Ok(TopicPage { items: items.next("TopicPage.items")?, next: items.next("TopicPage.next")? })
     }
-}
-
-fn take_page<T: Wire>(items: &mut Items<'_>) -> Result<TopicPage<T>, FrameError> {
-    Ok(TopicPage { items: items.next("TopicPage.items")?, next: items.next("TopicPage.next")? })
 }

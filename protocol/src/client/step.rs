@@ -49,15 +49,15 @@ pub struct StepPublish {
     pub mandatory: bool,
 }
 
-wire_struct!(Step { consumer, number, epoch, ranges, publishes, timeout_ms; take_backs });
+wire_struct!(Step { consumer, number, epoch, ranges, publishes, timeout_ms; take_backs } checked_by check_step);
 wire_struct!(StepPublish { exchange, routing_key, messages, mandatory });
 
-pub(super) fn check_step(step: Step) -> Result<Step, FrameError> {
+fn check_step(step: &Step) -> Result<(), FrameError> {
     check_ranges(&step.ranges).map_err(|error| error.at("Step.ranges"))?;
     let (value, max) = (step.publishes.len() as u64, STEP_MESSAGES_MAX.into());
     if value > max {
         let problem = Problem::Limit { what: "publishes", value, max };
         return Err(FrameError::Field { place: "Step.publishes", problem });
     }
-    Ok(step)
+    Ok(())
 }

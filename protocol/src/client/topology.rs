@@ -7,9 +7,6 @@ use super::stats::{NameFilter, Page, record};
 use super::{AmqpDeclaration, Destination, ExchangeSummary};
 use crate::names::ExchangeName;
 
-pub(super) const SCAN_BINDINGS: u8 = 140;
-pub(super) const SCAN_EXCHANGES: u8 = 141;
-
 record! {
     /// Selects exchanges or bindings. The default selects all that the user may see in the
     /// connection's virtual host.

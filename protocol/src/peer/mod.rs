@@ -18,6 +18,7 @@ use crate::ids::{BrokerIncarnation, ClusterId, Epoch, Member, Offset, QueueId, S
 use crate::message::MessageBlock;
 use crate::names::{ExchangeName, ProducerName, RoutingKey};
 use crate::publishing_ids::PublishingIds;
+use crate::wire::wire_table;
 
 /// The peer protocol versions that this build supports.
 pub const VERSIONS: std::ops::RangeInclusive<u16> = 1..=1;
@@ -59,193 +60,194 @@ pub struct PeerHello {
     pub promise_ms: u32,
 }
 
-/// A frame on a peer connection. `D→A` marks frames from the dialer, `A→D` frames from the
-/// acceptor.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerFrame {
-    /// The first frame, both ways.
-    Hello(PeerHello),
-    /// The last frame: why the connection is refused or closed.
-    Goodbye(ErrorBody),
-    /// Both ways: keeps an idle connection alive.
-    Heartbeat,
+wire_table! {
+    /// A frame on a peer connection. `D→A` marks frames from the dialer, `A→D` frames from the
+    /// acceptor.
+    pub enum PeerFrame("peer frame") {
+        /// The first frame, both ways.
+        Hello(hello: PeerHello [inline]) = 64;
+        /// The last frame: why the connection is refused or closed.
+        Goodbye(error: ErrorBody) = 65;
+        /// Both ways: keeps an idle connection alive.
+        Heartbeat = 66;
 
-    /// D→A: starts following these queues from the given positions.
-    Subscribe(Vec<Subscription>),
-    /// D→A: stops following these queues in these epochs, because the dialer is now a candidate or
-    /// no longer a replica.
-    Unsubscribe(Vec<(QueueId, Epoch)>),
-    /// A→D: the acceptor does not lead the queue in that epoch.
-    NotLeading {
-        /// The queue.
-        queue: QueueId,
-        /// The epoch that was asked for.
-        epoch: Epoch,
-        /// The highest epoch this broker has seen for the queue.
-        seen: Epoch,
-    },
-    /// A→D: the leader's end offset for its largest epoch not above the subscriber's last epoch.
-    /// Used for log truncation.
-    EpochEnd {
-        /// The queue.
-        queue: QueueId,
-        /// The leader's epoch.
-        epoch: Epoch,
-        /// The largest epoch in the leader's log not above the subscriber's last one, if any.
-        last_epoch: Option<Epoch>,
-        /// The end of that epoch in the leader's log.
-        end: Offset,
-        /// The [`Subscription::number`] being answered, since the follower's log may have changed
-        /// meanwhile.
-        number: u64,
-    },
-    /// A→D: the subscriber is so far behind that it needs a snapshot first.
-    SnapshotNeeded {
-        /// The queue.
-        queue: QueueId,
-        /// The leader's epoch.
-        epoch: Epoch,
-    },
-    /// A→D: log data, as runs of complete batches.
-    Append(Vec<AppendRun>),
-    /// A→D: a fragment of a batch that is larger than a frame.
-    AppendPart {
-        /// The queue.
-        queue: QueueId,
-        /// The leader's epoch.
-        epoch: Epoch,
-        /// The leader's high watermark.
-        high_watermark: Offset,
-        /// Whether this fragment completes the batch.
-        last: bool,
-        /// The fragment.
-        bytes: Bytes,
-    },
-    /// A→D: high watermarks that moved without new records.
-    Committed(Vec<(QueueId, Epoch, Offset)>),
-    /// D→A: the follower's durable end offsets, with their epochs.
-    Durable(Vec<(QueueId, Epoch, Offset)>),
+        /// D→A: starts following these queues from the given positions.
+        Subscribe(subscriptions: Vec<Subscription>) = 67;
+        /// D→A: stops following these queues in these epochs, because the dialer is now a candidate
+        /// or no longer a replica.
+        Unsubscribe(queues: Vec<(QueueId, Epoch)>) = 68;
+        /// A→D: the acceptor does not lead the queue in that epoch.
+        NotLeading {
+            /// The queue.
+            queue: QueueId,
+            /// The epoch that was asked for.
+            epoch: Epoch,
+            /// The highest epoch this broker has seen for the queue.
+            seen: Epoch,
+        } = 69;
+        /// A→D: the leader's end offset for its largest epoch not above the subscriber's last
+        /// epoch. Used for log truncation.
+        EpochEnd {
+            /// The queue.
+            queue: QueueId,
+            /// The leader's epoch.
+            epoch: Epoch,
+            /// The largest epoch in the leader's log not above the subscriber's last one, if any.
+            last_epoch: Option<Epoch>,
+            /// The end of that epoch in the leader's log.
+            end: Offset,
+            /// The [`Subscription::number`] being answered, since the follower's log may have
+            /// changed meanwhile.
+            number: u64,
+        } = 70;
+        /// A→D: the subscriber is so far behind that it needs a snapshot first.
+        SnapshotNeeded {
+            /// The queue.
+            queue: QueueId,
+            /// The leader's epoch.
+            epoch: Epoch,
+        } = 71;
+        /// A→D: log data, as runs of complete batches.
+        Append(runs: Vec<AppendRun>) = 72;
+        /// A→D: a fragment of a batch that is larger than a frame.
+        AppendPart {
+            /// The queue.
+            queue: QueueId,
+            /// The leader's epoch.
+            epoch: Epoch,
+            /// The leader's high watermark.
+            high_watermark: Offset,
+            /// Whether this fragment completes the batch.
+            last: bool,
+            /// The fragment.
+            bytes: Bytes,
+        } = 73;
+        /// A→D: high watermarks that moved without new records.
+        Committed(marks: Vec<(QueueId, Epoch, Offset)>) = 74;
+        /// D→A: the follower's durable end offsets, with their epochs.
+        Durable(ends: Vec<(QueueId, Epoch, Offset)>) = 75;
 
-    /// A→D: requests a lease renewal. One exchange covers all queues of the pair.
-    PromiseAsk {
-        /// Echoed in the lease grant.
-        number: u64,
-    },
-    /// D→A: a lease grant for every queue subscribed on this connection. The dialer will not
-    /// deliver as a new leader until T has passed.
-    Promise {
-        /// The number from the lease request.
-        number: u64,
-    },
+        /// A→D: requests a lease renewal. One exchange covers all queues of the pair.
+        PromiseAsk {
+            /// Echoed in the lease grant.
+            number: u64,
+        } = 76;
+        /// D→A: a lease grant for every queue subscribed on this connection. The dialer will not
+        /// deliver as a new leader until T has passed.
+        Promise {
+            /// The number from the lease request.
+            number: u64,
+        } = 77;
 
-    /// A→D: measures the dialer's delay and clock. Sent only to brokers of feature level 10 or more.
-    Probe {
-        /// Echoed in the reply.
-        token: u64,
-        /// What earlier probes have shown.
-        comparison: Option<DelayComparison>,
-    },
-    /// D→A: the immediate reply to a probe.
-    ProbeReply {
-        /// The token of the probe.
-        token: u64,
-        /// The sender's wall clock, in milliseconds since the Unix epoch.
-        wall_ms: u64,
-        /// How long the sender's latest syncs took, in microseconds.
-        sync_us: u32,
-    },
-    /// A→D: which publishes of its own producers the sender will never send again. Sent only to
-    /// brokers of feature level 11 or more.
-    RetryFloors {
-        /// The random number in the names of this process's producers.
-        process: u64,
-        /// For each bucket of queues, the lowest sequence number that may still be sent.
-        floors: Vec<Seq>,
-    },
-    /// A→D: follows each probe. Sent only to brokers of feature level 11 or more.
-    Stalls {
-        /// The stalls that the sender has seen.
-        report: StallReport,
-        /// Ignored. It makes some of these frames fill several packets, so that a network that
-        /// drops full-size packets also stalls an idle connection.
-        padding: Bytes,
-    },
+        /// A→D: measures the dialer's delay and clock.
+        Probe {
+            /// Echoed in the reply.
+            token: u64,
+            /// What earlier probes have shown.
+            comparison: Option<DelayComparison>,
+        } = 89;
+        /// D→A: the immediate reply to a probe.
+        ProbeReply {
+            /// The token of the probe.
+            token: u64,
+            /// The sender's wall clock, in milliseconds since the Unix epoch.
+            wall_ms: u64,
+            /// How long the sender's latest syncs took, in microseconds.
+            sync_us: u32,
+        } = 90;
+        /// A→D: which publishes of its own producers the sender will never send again.
+        RetryFloors {
+            /// The random number in the names of this process's producers.
+            process: u64,
+            /// For each bucket of queues, the lowest sequence number that may still be sent.
+            floors: Vec<Seq>,
+        } = 94;
+        /// A→D: follows each probe.
+        Stalls {
+            /// The stalls that the sender has seen.
+            report: StallReport,
+            /// Ignored. It makes some of these frames fill several packets, so that a network that
+            /// drops full-size packets also stalls an idle connection.
+            padding: Bytes,
+        } = 91;
 
-    /// D→A: the readers that the dialer serves. Sent only to brokers of feature level 11 or more.
-    Readers(ReaderReport),
-    /// A→D: the answer to `Readers`.
-    ReadersAnswer {
-        /// The stream.
-        queue: QueueId,
-        /// The number of the report.
-        number: u64,
-        /// `None` if the dialer may not serve readers.
-        grant: Option<ReadGrant>,
-    },
+        /// D→A: the readers that the dialer serves.
+        Readers(report: ReaderReport [inline]) = 92;
+        /// A→D: the answer to `Readers`.
+        ReadersAnswer {
+            /// The stream.
+            queue: QueueId,
+            /// The number of the report.
+            number: u64,
+            /// `None` if the dialer may not serve readers.
+            grant: Option<ReadGrant>,
+        } = 93;
 
-    /// Both ways: requests the log end positions of these queues.
-    PositionAsk(Vec<QueueId>),
-    /// Both ways: log end positions, and the reasons for queues that have none (yet). Older
-    /// versions omit the second list, so nothing can be inferred from a queue's absence.
-    Positions(Vec<Position>, Vec<NoPosition>),
-    /// Both ways: these queues' coordinator state has changed and should be reread. Only a hint.
-    StateChanged(Vec<QueueId>),
+        /// Both ways: requests the log end positions of these queues.
+        PositionAsk(queues: Vec<QueueId>) = 78;
+        /// Both ways: log end positions, and the reasons for queues that have none (yet). Older
+        /// versions omit the second list, so nothing can be inferred from a queue's absence.
+        Positions(positions: Vec<Position>, without: Vec<NoPosition> [optional]) = 79;
+        /// Both ways: these queues' coordinator state has changed and should be reread. Only a
+        /// hint.
+        StateChanged(queues: Vec<QueueId>) = 80;
 
-    /// D→A: messages for a queue that the acceptor leads.
-    Forward(Forward),
-    /// D→A: a fragment of an encoded `Forward` that is larger than a frame.
-    ForwardPart {
-        /// Whether this is the last fragment.
-        last: bool,
-        /// The fragment.
-        bytes: Bytes,
-    },
-    /// A→D: the results of forwards, by token.
-    Forwarded(Vec<(u64, ForwardResult)>),
-    /// A→D, ahead of a forward's result, if its sender asked: the messages that were dropped
-    /// because the queue has their keys.
-    Duplicates {
-        /// The forward's token.
-        token: u64,
-        /// The sequence numbers, ascending.
-        ranges: Vec<crate::ids::SeqRange>,
-    },
+        /// D→A: messages for a queue that the acceptor leads.
+        Forward(forward: Forward [inline]) = 81;
+        /// D→A: a fragment of an encoded `Forward` that is larger than a frame.
+        ForwardPart {
+            /// Whether this is the last fragment.
+            last: bool,
+            /// The fragment.
+            bytes: Bytes,
+        } = 82;
+        /// A→D: the results of forwards, by token.
+        Forwarded(results: Vec<(u64, ForwardResult)>) = 83;
+        /// A→D, ahead of a forward's result, if its sender asked: the messages that were dropped
+        /// because the queue has their keys.
+        Duplicates {
+            /// The forward's token.
+            token: u64,
+            /// The sequence numbers, ascending.
+            ranges: Vec<crate::ids::SeqRange>,
+        } = 95;
 
-    /// D→A, on a snapshot connection: requests a snapshot of a queue that the acceptor leads in
-    /// this epoch.
-    SnapshotAsk {
-        /// The queue.
-        queue: QueueId,
-        /// The epoch.
-        epoch: Epoch,
-    },
-    /// D→A, in place of `SnapshotAsk`: requests the rest of an interrupted snapshot. Its batches
-    /// follow, without a `SnapshotStart`. An older acceptor closes the connection.
-    SnapshotResume {
-        /// The queue.
-        queue: QueueId,
-        /// The epoch.
-        epoch: Epoch,
-        /// The snapshot's offset.
-        at: Offset,
-        /// The end of the last complete batch that arrived.
-        from: Offset,
-    },
-    /// A→D: starts a snapshot. The state follows, then the live batches below its offset.
-    SnapshotStart {
-        /// The state covers the log up to this offset. The tail is streamed from here.
-        at: Offset,
-        /// Every offset below it was committed when the snapshot was taken.
-        high_watermark: Offset,
-        /// Length of the state in bytes; it follows in `SnapshotPart`s.
-        state_bytes: u64,
-        /// The epochs of the log up to `at`: each with its first offset.
-        epochs: Vec<(Epoch, Offset)>,
-    },
-    /// A→D: a fragment of the state or, once the state is complete, whole live batches.
-    SnapshotPart(Bytes),
-    /// A→D: the snapshot is complete.
-    SnapshotEnd,
+        /// D→A, on a snapshot connection: requests a snapshot of a queue that the acceptor leads in
+        /// this epoch.
+        SnapshotAsk {
+            /// The queue.
+            queue: QueueId,
+            /// The epoch.
+            epoch: Epoch,
+        } = 84;
+        /// D→A, in place of `SnapshotAsk`: requests the rest of an interrupted snapshot. Its
+        /// batches follow, without a `SnapshotStart`. An older acceptor closes the connection.
+        SnapshotResume {
+            /// The queue.
+            queue: QueueId,
+            /// The epoch.
+            epoch: Epoch,
+            /// The snapshot's offset.
+            at: Offset,
+            /// The end of the last complete batch that arrived.
+            from: Offset,
+        } = 88;
+        /// A→D: starts a snapshot. The state follows, then the live batches below its offset.
+        SnapshotStart {
+            /// The state covers the log up to this offset. The tail is streamed from here.
+            at: Offset,
+            /// Every offset below it was committed when the snapshot was taken.
+            high_watermark: Offset,
+            /// Length of the state in bytes; it follows in `SnapshotPart`s.
+            state_bytes: u64,
+            /// The epochs of the log up to `at`: each with its first offset.
+            epochs: Vec<(Epoch, Offset)>,
+        } = 85;
+        /// A→D: a fragment of the state or, once the state is complete, whole live batches.
+        SnapshotPart(bytes: Bytes) = 86;
+        /// A→D: the snapshot is complete.
+        SnapshotEnd = 87;
+    }
 }
 
 /// What a broker adds to the latency of a commit.

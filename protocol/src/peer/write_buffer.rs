@@ -6,9 +6,11 @@ use std::io::IoSlice;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::PeerFrame;
-use super::wire::kind;
 use crate::frame::{Frame, LENGTH_BYTES};
 use crate::wire::{Wire, put_array, put_bin_header, put_uint};
+
+/// The kind of [`PeerFrame::Append`].
+const APPEND: u64 = 72;
 
 /// Smaller batches are cheaper to copy than to write as a slice of their own.
 const SHARED_BYTES_MIN: usize = 8 * 1024;
@@ -30,7 +32,7 @@ impl WriteBuffer {
         let mut shared_bytes = 0;
         out.put_u32(0);
         put_array(out, 2);
-        put_uint(out, kind::APPEND.into());
+        put_uint(out, APPEND);
         put_array(out, runs.len() as u32);
         for run in runs {
             if run.batches.len() < SHARED_BYTES_MIN {

@@ -15,6 +15,14 @@ impl<'r> Items<'r> {
         Ok(Items { reader, left })
     }
 
+    /// Decodes an array that holds the fields of one `T`.
+    pub(crate) fn whole<T: Fields>(reader: &mut Reader) -> Result<T, FrameError> {
+        let mut items = Items::begin(reader)?;
+        let value = items.fields()?;
+        items.end()?;
+        Ok(value)
+    }
+
     /// The next field; `place` names it in errors.
     pub(crate) fn next<T: Wire>(&mut self, place: &'static str) -> Result<T, FrameError> {
         self.next_with(place, T::take)
@@ -26,6 +34,17 @@ impl<'r> Items<'r> {
         place: &'static str,
     ) -> Result<T, FrameError> {
         if self.left == 0 { Ok(T::default()) } else { self.next(place) }
+    }
+
+    /// The next field, if it passes `check`.
+    pub(crate) fn next_checked<T: Wire>(
+        &mut self,
+        place: &'static str,
+        check: impl FnOnce(&T) -> Result<(), FrameError>,
+    ) -> Result<T, FrameError> {
+        let value = self.next(place)?;
+        check(&value).map_err(|error| error.at(place))?;
+        Ok(value)
     }
 
     /// The next field, read by `take`.

@@ -6,12 +6,16 @@ mod errors;
 mod items;
 mod put;
 mod reader;
+mod table;
 mod values;
 mod walk;
 
 pub(crate) use items::Items;
 pub(crate) use put::{put_array, put_bin_header, put_map, put_nil, put_str, put_uint};
 pub(crate) use reader::{Head, Reader};
+pub(crate) use table::{
+    Emit, Field, Kinds, Table, count_elements, put_elements, put_row, wire_table,
+};
 pub(crate) use values::{wire_enum, wire_struct};
 pub(crate) use walk::{Rules, walk};
 
@@ -31,10 +35,7 @@ pub(crate) trait Wire {
 }
 
 /// A struct encoded as consecutive array elements, either in its own array or after a frame's kind.
-pub(crate) trait Fields: Wire + Sized {
-    /// How many fields are always written.
-    const ALWAYS: u32;
-
+pub(crate) trait Fields {
     /// The number of fields to write. Trailing fields added in later versions are omitted when they
     /// have default values, which preserves the older encoding.
     fn count(&self) -> u32;
@@ -43,26 +44,26 @@ pub(crate) trait Fields: Wire + Sized {
     fn put_fields(&self, out: &mut BytesMut);
 
     /// Reads the fields.
-    fn take_fields(items: &mut Items<'_>) -> Result<Self, FrameError>;
+    fn take_fields(items: &mut Items<'_>) -> Result<Self, FrameError>
+    where
+        Self: Sized;
+}
+
+impl<T: Fields> Fields for Box<T> {
+    fn count(&self) -> u32 {
+        T::count(self)
+    }
+
+    fn put_fields(&self, out: &mut BytesMut) {
+        T::put_fields(self, out);
+    }
+
+    fn take_fields(items: &mut Items<'_>) -> Result<Self, FrameError> {
+        T::take_fields(items).map(Box::new)
+    }
 }
 
 /// Whether a field added in a later version has its default value and may be omitted.
 pub(crate) fn is_default<T: Default + PartialEq>(field: &T) -> bool {
     *field == T::default()
-}
-
-/// Writes `[kind, fields…]`.
-pub(crate) fn put_variant(out: &mut BytesMut, kind: u8, fields: &[&dyn Wire]) {
-    put_array(out, 1 + fields.len() as u32);
-    put_uint(out, u64::from(kind));
-    for field in fields {
-        field.put(out);
-    }
-}
-
-/// Writes `[kind, fields of the struct…]`.
-pub(crate) fn put_struct_variant<T: Fields>(out: &mut BytesMut, kind: u8, fields: &T) {
-    put_array(out, 1 + fields.count());
-    put_uint(out, u64::from(kind));
-    fields.put_fields(out);
 }

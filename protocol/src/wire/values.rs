@@ -247,12 +247,16 @@ impl Wire for SeqRange {
 
 /// Encodes a struct as an array of its fields in the listed order. Fields after the semicolon were
 /// optional, and take their defaults when absent. Those after `not_sent` always decode as defaults.
+/// The decoder refuses a value for which the function after `checked_by` fails.
 macro_rules! wire_struct {
     ($type:ident { $($field:ident),* $(,)? $(; $($later:ident),+ $(,)?)? }
-        $(not_sent { $($local:ident),+ })?) => {
-        impl $crate::wire::Fields for $type {
+        $(not_sent { $($local:ident),+ })? $(checked_by $check:ident)?) => {
+        impl $type {
+            /// How many fields are always written.
             const ALWAYS: u32 = [$(stringify!($field)),*].len() as u32;
+        }
 
+        impl $crate::wire::Fields for $type {
             fn count(&self) -> u32 {
                 let last = Self::ALWAYS;
                 $(
@@ -284,12 +288,14 @@ macro_rules! wire_struct {
             fn take_fields(
                 items: &mut $crate::wire::Items<'_>,
             ) -> Result<Self, $crate::frame::FrameError> {
-                Ok($type {
+                let value = $type {
                     $($field: items.next(concat!(stringify!($type), ".", stringify!($field)))?,)*
                     $($($later: items
                         .next_or_default(concat!(stringify!($type), ".", stringify!($later)))?,)+)?
                     $($($local: Default::default(),)+)?
-                })
+                };
+                $($check(&value)?;)?
+                Ok(value)
             }
         }
 
@@ -302,10 +308,7 @@ macro_rules! wire_struct {
             fn take(
                 reader: &mut $crate::wire::Reader,
             ) -> Result<Self, $crate::frame::FrameError> {
-                let mut items = $crate::wire::Items::begin(reader)?;
-                let value = items.fields()?;
-                items.end()?;
-                Ok(value)
+                $crate::wire::Items::whole(reader)
             }
         }
     };

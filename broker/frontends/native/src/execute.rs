@@ -13,7 +13,6 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_shard::shard::input::ShardInput;
 
-use super::request_class::classify;
 use super::shard_requests::{ask_shard, find_led_queue};
 use super::{Service, operator_requests};
 
@@ -39,7 +38,7 @@ async fn dispatch(
     let catalog = &service.catalog;
     let declarations = &service.declarations;
     let topology = &service.topology;
-    if classify(&request).needs_catalog && !catalog.is_complete() {
+    if request.rules().needs_catalog && !catalog.is_complete() {
         return Err(catalog_not_loaded());
     }
     let done = |()| Response::Done;

@@ -38,7 +38,6 @@ mod reader;
 mod reauthorize;
 mod relay;
 mod reply_queues;
-mod request_class;
 mod requests;
 mod sasl;
 mod saved_page;

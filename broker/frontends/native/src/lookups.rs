@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 
 use bellwether_admission::AdmittedRequest;
 use bellwether_cluster::listener::admission::TokenBucket;
-use bellwether_protocol::client::Request;
 use bellwether_protocol::client::stats::StatsRequest;
+use bellwether_protocol::client::{Request, Source};
 use bellwether_protocol::ids::RequestId;
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{Mutex, Semaphore};
@@ -17,7 +17,6 @@ use super::Service;
 use super::execute::execute;
 use super::frame_size::estimated_size;
 use super::outbox::Outbox;
-use super::request_class::{Source, classify};
 use super::requests::answer;
 
 /// Queued lookups at which a connection stops being read. Lookups are fast, so a short queue is
@@ -127,7 +126,7 @@ impl LookupQueue {
 impl Lookup {
     pub async fn answer(self, service: &Service, host: &VirtualHost, outbox: &Outbox) {
         let turns = &service.lookups;
-        match classify(self.admitted.request()).lookup {
+        match self.admitted.request().rules().lookup {
             Some(Source::Shards) => {
                 self.answer_with_permit(&turns.shards, service, host, outbox).await
             }

@@ -15,7 +15,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::execute::execute;
 use super::lookups::Lookup;
 use super::relay;
-use super::request_class::classify;
 use super::session::{Finished, Session};
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
@@ -29,7 +28,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Request::Relay(_) if !self.service.serves_relay => {
                 self.answer(id, Err(relay::not_a_relay()));
             }
-            _ if self.service.serves_relay && !classify(&request).is_for_relays => {
+            _ if self.service.serves_relay && !request.rules().is_for_relays => {
                 self.answer(id, Err(relay::not_for_relays()));
             }
             Request::AttachProducer { producer, name, next: _, routes } => {
@@ -136,7 +135,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.delete_reply_queue(own).await;
                 self.answer(id, Ok(Response::Done));
             }
-            request if classify(&request).lookup.is_some() => {
+            request if request.rules().lookup.is_some() => {
                 self.lookups.add(Lookup { id, admitted: permit.rejoin(request) });
                 self.start_next_lookup();
             }
