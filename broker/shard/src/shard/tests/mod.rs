@@ -46,6 +46,7 @@ mod streaming;
 mod takeover;
 mod topic_commands;
 mod unsaved_definition;
+mod waiting_settles;
 mod waves;
 mod write_amplification;
 

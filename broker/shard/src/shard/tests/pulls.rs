@@ -15,7 +15,7 @@ use bellwether_telemetry::memory::{Pool, PoolLimits};
 
 /// An event that a consumer received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum ConsumerEvent {
+pub(super) enum ConsumerEvent {
     ClaimSettled(u64, u64),
     Given(u64, u64),
     Pulled(u64),
@@ -25,7 +25,7 @@ enum ConsumerEvent {
 }
 
 #[derive(Default)]
-struct EventRecorder(
+pub(super) struct EventRecorder(
     Mutex<Vec<ConsumerEvent>>,
     /// Whether the consumer's outbox is full after every delivery.
     AtomicBool,
@@ -36,11 +36,20 @@ impl EventRecorder {
         self.0.lock().push(event);
     }
 
-    fn sent(&self) -> Vec<ConsumerEvent> {
+    pub(super) fn sent(&self) -> Vec<ConsumerEvent> {
         std::mem::take(&mut *self.0.lock())
     }
 
-    fn has_received(&self, event: &ConsumerEvent) -> bool {
+    /// The first and end offsets of each delivery.
+    pub(super) fn offsets_given(&self) -> Vec<(u64, u64)> {
+        let given = |event: &ConsumerEvent| match event {
+            ConsumerEvent::Given(first, end) => Some((*first, *end)),
+            _ => None,
+        };
+        self.0.lock().iter().filter_map(given).collect()
+    }
+
+    pub(super) fn has_received(&self, event: &ConsumerEvent) -> bool {
         self.0.lock().contains(event)
     }
 }
@@ -77,11 +86,11 @@ impl ConsumerSink for EventRecorder {
     }
 }
 
-const MOVE_TARGET: QueueId = QueueId(Uuid::from_u128(0xdead));
+pub(super) const MOVE_TARGET: QueueId = QueueId(Uuid::from_u128(0xdead));
 
 impl World {
     /// A leader whose queue holds `messages` messages, one per batch.
-    async fn with_messages(messages: u64) -> World {
+    pub(super) async fn with_messages(messages: u64) -> World {
         // Some tests publish large messages.
         let mut world = World::with(|config| config.segment_bytes = 16 * 1024 * 1024);
         world.reads(state(Some(1), &[1]), 0);
@@ -95,7 +104,7 @@ impl World {
         world
     }
 
-    fn attaches_with(&mut self, terms: ConsumerTerms) -> Arc<EventRecorder> {
+    pub(super) fn attaches_with(&mut self, terms: ConsumerTerms) -> Arc<EventRecorder> {
         self.attaches_as(EventRecorder::default(), terms)
     }
 
@@ -106,7 +115,7 @@ impl World {
         sink
     }
 
-    fn request_claim(
+    pub(super) fn request_claim(
         &mut self,
         consumer: ConsumerKey,
         sink: Arc<EventRecorder>,
@@ -132,7 +141,7 @@ impl World {
     }
 
     /// Sets the shard's clock to `ms` milliseconds from now.
-    fn at(&mut self, ms: u64) {
+    pub(super) fn at(&mut self, ms: u64) {
         self.shard.context.begin(Instant::now() + Duration::from_millis(ms));
     }
 
@@ -172,7 +181,11 @@ impl World {
     }
 }
 
-fn settle(number: u64, settlement: Settlement, (first, end): (u64, u64)) -> ConsumerSettle {
+pub(super) fn settle(
+    number: u64,
+    settlement: Settlement,
+    (first, end): (u64, u64),
+) -> ConsumerSettle {
     ConsumerSettle {
         queue: QUEUE,
         consumer: ConsumerKey(1),
@@ -575,11 +588,14 @@ impl World {
         prepared
     }
 
-    fn take_transfer(&self) -> crate::shard::dead_letter_port::TransferRequest {
+    pub(super) fn take_transfer(&self) -> crate::shard::dead_letter_port::TransferRequest {
         self.mail.taken().expect("a transfer should have been submitted")
     }
 
-    fn finish_transfer(&mut self, letters: &crate::shard::dead_letter_port::TransferRequest) {
+    pub(super) fn finish_transfer(
+        &mut self,
+        letters: &crate::shard::dead_letter_port::TransferRequest,
+    ) {
         let carried = letters.result(Vec::new());
         self.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
         self.shard.end_turn();

@@ -1,11 +1,6 @@
 //! Moving messages to another queue with a `Move` settle. Moves use dead-letter transfers: the
 //! target and sequence numbers are logged before sending. Each message therefore arrives exactly
 //! once despite leader failures, and the client may disconnect once that record is committed.
-//!
-//! A reject that would drop its message waits here too, while the routing gate is closed: the
-//! leader may have missed a new dead-letter exchange (G29).
-
-use std::collections::{BTreeSet, VecDeque};
 
 use bellwether_log::{RemovalReason, TransferRun};
 use bellwether_protocol::client::{MOVE_MESSAGES_MAX, Settlement};
@@ -16,16 +11,8 @@ use bellwether_queue::TRANSFER_MESSAGES_MAX;
 use super::consumers::Consumers;
 use super::settle::Settles;
 use crate::shard::context::ShardContext;
-use crate::shard::input::{ConsumerKey, ConsumerSettle};
+use crate::shard::input::ConsumerSettle;
 use crate::shard::log::{ReplicatedLog, SettleId, Waiter};
-
-/// Maximum settles waiting, since a queue runs one transfer at a time. A consumer that sends more
-/// is detached and must claim again. Rejecting one settle would not work, because settle confirms
-/// are cumulative.
-const WAITING_MAX: usize = 4096;
-
-/// Maximum offset ranges across all waiting settles (16 MB).
-const WAITING_RANGES_MAX: usize = 1_000_000;
 
 /// Target size of the batches held in memory for one move; at least one batch. A single settle may
 /// cover up to [`SETTLE_BYTES_MAX`].
@@ -37,159 +24,91 @@ const SETTLES_MAX: usize = 8;
 // A settle is moved atomically, so it must fit into one transfer.
 const _: () = assert!(MOVE_MESSAGES_MAX <= TRANSFER_MESSAGES_MAX);
 
-/// Waiting moves and rejects, and later settles of the same consumers. The consumers hold the messages
-/// until the settle is processed.
+/// The moves of a queue. It runs one transfer at a time, so moves wait in their consumers' lines,
+/// and each pass over those fills at most one batch.
 #[derive(Default)]
-pub(super) struct PendingMoves {
-    waiting: VecDeque<ConsumerSettle>,
-    /// The total number of ranges in `waiting`.
-    ranges: usize,
-    /// The consumers with a settle in `waiting`.
-    consumers: BTreeSet<ConsumerKey>,
+pub(super) struct Moves {
+    /// Open only during a pass in which a transfer may start.
+    batch: Option<MoveBatch>,
     /// The last transfer was a move, so waiting dead letters go next.
     moved_last: bool,
 }
 
-impl PendingMoves {
-    /// Takes the oldest settle that need not wait. A move waits while its target lacks earlier
-    /// moved messages, or a whole queue could end up in the backlog of a full target.
-    fn pop(
-        &mut self,
-        log: &ReplicatedLog,
-        ctx: &ShardContext,
-        may_move: bool,
-    ) -> Option<ConsumerSettle> {
-        let mut blocked = BTreeSet::new();
-        let at = self.waiting.iter().position(|settle| {
-            let awaits_target = settle.to.is_some_and(|to| log.machine().has_moves_waiting_for(to));
-            let awaits_transfer = settle.settlement == Settlement::Move && !may_move;
-            if awaits_target || awaits_transfer || awaits_policies(log, ctx, settle) {
-                blocked.insert(settle.consumer);
-            }
-            !blocked.contains(&settle.consumer)
-        })?;
-        let settle = self.waiting.remove(at)?;
-        self.ranges -= settle.ranges.len();
-        if !self.waiting.iter().any(|other| other.consumer == settle.consumer) {
-            self.consumers.remove(&settle.consumer);
+impl Moves {
+    /// Opens a batch if a transfer may start. With `is_reading`, dead letters are being read for
+    /// the next one.
+    pub fn open_batch(&mut self, log: &ReplicatedLog, ctx: &mut ShardContext, is_reading: bool) {
+        let may_transfer = log.is_serving() && !log.is_isolated(ctx) && !log.is_paused();
+        if !may_transfer || is_reading || !log.machine().can_move() {
+            return;
         }
-        Some(settle)
-    }
-
-    /// Returns a settle to the front of the queue.
-    fn put_back(&mut self, settle: ConsumerSettle) {
-        self.consumers.insert(settle.consumer);
-        self.ranges += settle.ranges.len();
-        self.waiting.push_front(settle);
-    }
-
-    /// Takes the settles of a departing consumer.
-    pub fn remove_consumer(&mut self, key: ConsumerKey) -> Vec<ConsumerSettle> {
-        if !self.consumers.remove(&key) {
-            return Vec::new();
+        if std::mem::take(&mut self.moved_last) && log.machine().has_dead_letters() {
+            return request_turn(log, ctx);
         }
-        let (removed, others): (Vec<_>, Vec<_>) =
-            self.waiting.drain(..).partition(|settle| settle.consumer == key);
-        self.waiting = others.into();
-        self.ranges = self.waiting.iter().map(|settle| settle.ranges.len()).sum();
-        removed
+        self.batch = Some(MoveBatch::default());
     }
 
-    /// The settles that were never processed.
-    pub fn into_waiting(self) -> impl Iterator<Item = SettleId> {
-        self.waiting.into_iter().map(|settle| (settle.consumer, settle.number))
+    /// Whether this move can join the open batch. It waits while its target lacks earlier moved
+    /// messages, or a whole queue could end up in the backlog of a full target.
+    pub fn accepts(&self, log: &ReplicatedLog, settle: &ConsumerSettle) -> bool {
+        self.batch.as_ref().is_some_and(|batch| batch.has_capacity_for(settle))
+            && !settle.to.is_some_and(|to| log.machine().has_moves_waiting_for(to))
     }
 
-    /// Whether a settle of this consumer waits.
-    pub fn has_waiting(&self, key: ConsumerKey) -> bool {
-        self.consumers.contains(&key)
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
-    }
-
-    /// Whether a settle must wait, by itself or behind another of the same consumer.
-    pub fn must_defer(
-        &self,
-        log: &ReplicatedLog,
-        ctx: &ShardContext,
-        settle: &ConsumerSettle,
-    ) -> bool {
-        settle.settlement == Settlement::Move
-            || awaits_policies(log, ctx, settle)
-            || self.consumers.contains(&settle.consumer)
-    }
-
-    /// Adds a settle to the waiting ones. Returns `false` if too many wait.
-    #[must_use]
-    pub fn defer(&mut self, log: &mut ReplicatedLog, settle: ConsumerSettle) -> bool {
-        if self.waiting.len() >= WAITING_MAX || self.ranges >= WAITING_RANGES_MAX {
-            return false;
-        }
-        log.machine_mut().pause_ack_timer(settle.consumer.0, &settle.ranges);
-        self.consumers.insert(settle.consumer);
-        self.ranges += settle.ranges.len();
-        self.waiting.push_back(settle);
-        true
-    }
-
-    /// Processes the settles that need not wait, with as many moves as fit into one transfer. With
-    /// `is_reading`, dead letters are being read for the next transfer.
-    pub fn process(
+    /// Validates a move, and adds it to the batch.
+    ///
+    /// # Panics
+    /// Unless [`Moves::accepts`] it.
+    pub fn add(
         &mut self,
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
         consumers: &mut Consumers,
-        settles: &mut Settles,
-        is_reading: bool,
+        settle: &ConsumerSettle,
     ) {
-        if self.waiting.is_empty() || !log.is_serving() || !log.may_append() {
-            return;
+        let batch = self.batch.as_mut().expect("a move is applied only while a batch is open");
+        batch.settle(log, ctx, consumers, settle);
+    }
+
+    /// Closes the batch if it has a move to confirm.
+    pub fn close_used_batch(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        settles: &mut Settles,
+    ) {
+        if self.batch.as_ref().is_some_and(|batch| !batch.to_confirm.is_empty()) {
+            self.close_batch(log, ctx, settles);
         }
-        if log.is_isolated(ctx) || log.is_paused() {
-            return;
+    }
+
+    /// Appends the batch's transfer, and the settles around its moves. Confirms are cumulative, so
+    /// none is sent until all of them are committed (G3).
+    pub fn close_batch(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        settles: &mut Settles,
+    ) {
+        let Some(batch) = self.batch.take().filter(|batch| batch.tried > 0) else { return };
+        if batch.letters.is_empty() {
+            // No transfer starts whose completion would resume the other moves.
+            request_turn(log, ctx);
+        } else {
+            self.moved_last = true;
         }
-        let may_move = log.machine().can_move() && !is_reading;
-        if may_move && std::mem::take(&mut self.moved_last) && log.machine().has_dead_letters() {
-            ctx.touch(log.id());
-            ctx.has_more_work = true;
-            return;
-        }
-        let waiting_before = self.waiting.len();
-        let mut batch = MoveBatch::default();
-        while let Some(settle) = self.pop(log, ctx, may_move) {
-            let moves = settle.settlement == Settlement::Move;
-            if moves && !batch.has_capacity_for(&settle) {
-                self.put_back(settle);
-                if batch.letters.is_empty() {
-                    // No transfer will start whose completion would resume this, so request another
-                    // turn.
-                    ctx.touch(log.id());
-                    ctx.has_more_work = true;
-                }
-                break;
-            }
-            match moves {
-                true => batch.settle(log, ctx, consumers, &settle),
-                false => settles.add(log, ctx, consumers, &settle),
-            }
-            let now_ms = log.led_for_ms(ctx.now);
-            log.machine_mut().restart_ack_timer(settle.consumer.0, &settle.ranges, now_ms);
-        }
-        if self.waiting.len() == waiting_before {
-            return;
-        }
-        self.moved_last |= !batch.letters.is_empty();
         let to_confirm = batch.append(log, ctx);
-        // Append the settles that followed a move. Confirms are cumulative, so none is sent until
-        // all are committed.
         settles.append(log, ctx);
         let end = ctx.logs.end(log.id());
         for settle in to_confirm {
             log.wait_for_commit(ctx, end, Waiter::Settle(settle));
         }
     }
+}
+
+fn request_turn(log: &ReplicatedLog, ctx: &mut ShardContext) {
+    ctx.touch(log.id());
+    ctx.has_more_work = true;
 }
 
 /// The moves collected for one transfer.
@@ -270,12 +189,6 @@ impl MoveBatch {
         let letter = |run| TransferRun { run, why: RemovalReason::Moved, route: route as u32 };
         self.letters.extend(ranges.into_iter().map(letter));
     }
-}
-
-fn awaits_policies(log: &ReplicatedLog, ctx: &ShardContext, settle: &ConsumerSettle) -> bool {
-    settle.settlement == Settlement::Reject
-        && ctx.limits_may_be_outdated()
-        && log.definition().dead_letters.exchange.is_none()
 }
 
 /// The number of messages in `ranges`. Saturates, because clients may send any ranges.

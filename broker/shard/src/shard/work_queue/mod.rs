@@ -15,7 +15,6 @@ mod dead_letter;
 mod delay_queue;
 mod expiry;
 mod groups;
-mod held_settles;
 mod length_limit;
 pub(super) mod message_move;
 mod options;
@@ -25,6 +24,7 @@ mod schedule;
 pub(super) mod service;
 mod settle;
 mod steps;
+pub(super) mod waiting;
 
 use std::time::Duration;
 

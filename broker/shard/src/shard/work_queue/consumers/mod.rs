@@ -245,15 +245,6 @@ impl Consumers {
     }
 
     #[cfg(test)]
-    pub fn insert_for_test(
-        &mut self,
-        key: ConsumerKey,
-        sink: std::sync::Arc<dyn crate::shard::input::ConsumerSink>,
-    ) {
-        self.attached.insert(key, Consumer::new(key, sink, 0));
-    }
-
-    #[cfg(test)]
     pub fn pulling_count(&self) -> usize {
         self.pulling.len()
     }

@@ -2,6 +2,7 @@
 //! order.
 
 mod requests;
+mod settling;
 
 use std::time::Instant;
 
@@ -13,6 +14,7 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::QueueName;
 
+use self::settling::handover_error;
 use super::attach::{AttachHandler, HeldAttaches};
 use super::auto_delete::{UsageTracker, Users};
 use super::backlog_sizes::BacklogReader;
@@ -20,16 +22,16 @@ use super::barrier::Barriers;
 use super::consumers::Consumers;
 use super::dead_letter::{DeadLetters, recall_after_unclean_election};
 use super::expiry::ExpiryTimers;
-use super::held_settles::{HeldSettle, HeldSettles, handover_error};
 use super::length_limit::{drop_oldest, drops_head};
-use super::message_move::PendingMoves;
+use super::message_move::Moves;
 use super::options::leader_options;
 use super::schedule::Releases;
 use super::settle::Settles;
-use super::steps::WaitingSteps;
+use super::waiting::WaitingSettles;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
 use crate::shard::dead_letter_port::BlockedTarget;
+use crate::shard::input::ConsumerKey;
 use crate::shard::log::{
     DeleteRequest, Fault, Presence, ReplicatedLog, SettleId, TakeoverEnd, UnknownSettle,
 };
@@ -41,9 +43,11 @@ pub struct WorkQueue {
     consumers: Consumers,
     held_attaches: HeldAttaches,
     settles: Settles,
-    held_settles: HeldSettles,
-    moves: PendingMoves,
-    steps: WaitingSteps,
+    waiting: WaitingSettles,
+    /// The consumers that left while a handover or a delete was undecided. If the leadership stays
+    /// here, their messages must still be requeued.
+    held_detaches: Vec<ConsumerKey>,
+    moves: Moves,
     barriers: Barriers,
     expiry: ExpiryTimers,
     releases: Releases,
@@ -104,11 +108,9 @@ impl Service for WorkQueue {
         if !log.may_append() {
             return;
         }
-        for held in self.held_settles.take() {
-            match held {
-                HeldSettle::Settle(settle) => self.settle(log, ctx, settle),
-                HeldSettle::Detach(consumer) => self.detach(log, ctx, consumer),
-            }
+        self.serve_lines(log, ctx);
+        for consumer in std::mem::take(&mut self.held_detaches) {
+            self.detach(log, ctx, consumer);
         }
         if settles_go_first {
             log.process_held_publishes(ctx);
@@ -135,13 +137,12 @@ impl Service for WorkQueue {
         error: &ErrorBody,
     ) {
         unknown.into_iter().for_each(|(settle, error)| self.consumers.fail_settle(settle, error));
-        self.refuse_held(queue, error);
-        let WorkQueue { mut consumers, settles, moves, steps, .. } = *self;
-        let waiting = moves.into_waiting().chain(steps.into_waiting());
-        for settle in settles.into_unappended().into_iter().chain(waiting) {
-            consumers.fail_settle(settle, handover_error(queue));
+        self.refuse_held(error);
+        for settle in std::mem::take(&mut self.settles).into_unappended() {
+            self.consumers.fail_settle(settle, handover_error(queue));
         }
-        consumers.close_all(error);
+        self.refuse_lines(queue);
+        self.consumers.close_all(error);
     }
 
     fn on_definition(
@@ -180,9 +181,7 @@ impl Service for WorkQueue {
     }
 
     fn process_waiting(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
-        let is_reading = self.dead_letters.is_reading();
-        self.moves.process(log, ctx, &mut self.consumers, &mut self.settles, is_reading);
-        self.process_steps(log, ctx);
+        self.serve_lines(log, ctx);
         self.attach_handler().process_held(log, ctx);
     }
 
@@ -202,8 +201,7 @@ impl Service for WorkQueue {
         {
             drop_oldest(log, ctx);
         }
-        let may_remove =
-            log.machine().has_immediate() || drops_head(log.definition()) || !self.moves.is_empty();
+        let may_remove = log.machine().has_immediate() || drops_head(log.definition());
         let removal_at = Some(log.term().deliver_from()).max(waits_until);
         self.removal_at = removal_at.filter(|at| may_remove && ctx.now < *at);
         self.dead_letters.transfer(log, ctx)?;
@@ -235,7 +233,7 @@ impl Service for WorkQueue {
             self.releases.next_at(),
             self.removal_at,
             self.settles.next_at(),
-            self.steps.next_at(),
+            self.waiting.next_at(log),
             self.dead_letters.next_at(log),
             self.usage.due_at(log, self.users()),
             Consumers::overdue_at(log),
@@ -300,7 +298,7 @@ impl Service for WorkQueue {
     fn has_clients(&self) -> bool {
         !self.held_attaches.is_empty()
             || !self.barriers.is_empty()
-            || self.held_settles.has_settles()
+            || !self.waiting.is_empty()
             || self.consumers.staying().next().is_some()
     }
 
@@ -312,7 +310,11 @@ impl Service for WorkQueue {
         unknown: Vec<UnknownSettle>,
         error: &ErrorBody,
     ) {
-        self.refuse_held(log.name(), error);
+        self.refuse_held(error);
+        // Otherwise each detach below applies the acks in its consumer's line.
+        if !log.may_append() {
+            self.refuse_lines(log.name());
+        }
         unknown.into_iter().for_each(|(settle, error)| self.consumers.fail_settle(settle, error));
         for key in self.consumers.staying().collect::<Vec<_>>() {
             self.consumers.close(key, error.clone());
@@ -365,9 +367,9 @@ impl WorkQueue {
             consumers: Consumers::default(),
             held_attaches: HeldAttaches::default(),
             settles: Settles::default(),
-            held_settles: HeldSettles::default(),
-            moves: PendingMoves::default(),
-            steps: WaitingSteps::default(),
+            waiting: WaitingSettles::default(),
+            held_detaches: Vec::new(),
+            moves: Moves::default(),
             barriers: Barriers::default(),
             expiry: ExpiryTimers::default(),
             releases: Releases::default(),
@@ -378,11 +380,10 @@ impl WorkQueue {
         }
     }
 
-    fn refuse_held(&mut self, queue: &QueueName, error: &ErrorBody) {
+    fn refuse_held(&mut self, error: &ErrorBody) {
         self.barriers.fail(error);
         self.dead_letters.refuse_redrive(error);
         self.held_attaches.refuse(error);
-        self.held_settles.refuse(&self.consumers, queue);
     }
 
     fn users(&self) -> Users {
@@ -414,10 +415,6 @@ impl WorkQueue {
 impl WorkQueue {
     pub fn expect_consumers(&mut self, now: Instant) {
         self.usage.consumers_redirected(now);
-    }
-
-    pub fn hold_detach(&mut self, key: crate::shard::input::ConsumerKey) {
-        self.held_settles.hold_detach(&mut self.consumers, key);
     }
 
     pub fn pulling_count(&self) -> usize {

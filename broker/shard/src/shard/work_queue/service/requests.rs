@@ -3,23 +3,18 @@
 
 use std::time::Instant;
 
-use bellwether_protocol::client::{
-    BacklogRequest, BacklogResponse, BackupStep, Flow, RelayCounts, Settlement,
-};
+use bellwether_protocol::client::{BacklogRequest, BacklogResponse, BackupStep, Flow, RelayCounts};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 
 use super::WorkQueue;
 use crate::names::QueueKind;
 use crate::shard::context::ShardContext;
-use crate::shard::guard::Guard;
-use crate::shard::input::{Closing, ConsumerKey, ConsumerSettle};
+use crate::shard::input::{Closing, ConsumerKey};
 use crate::shard::log::{Fault, ReplicatedLog, Waiter};
 use crate::shard::request::{Reply, Request, send_reply};
 use crate::shard::work_queue::consumers::Departure;
 use crate::shard::work_queue::dead_letter::DeadLetters;
-use crate::shard::work_queue::held_settles::handover_error;
 use crate::shard::work_queue::requeue::{append_outcomes, requeue_time_ms, without_removal};
-use crate::shard::work_queue::steps::Neighbours;
 use crate::shard::work_queue::{chosen, groups, schedule};
 
 impl WorkQueue {
@@ -75,86 +70,6 @@ impl WorkQueue {
         Ok(())
     }
 
-    pub(super) fn settle(
-        &mut self,
-        log: &mut ReplicatedLog,
-        ctx: &mut ShardContext,
-        settle: ConsumerSettle,
-    ) {
-        let key = settle.consumer;
-        if !log.may_append() {
-            ctx.guards.held(Guard::SettleHeldDuringLeaderTransfer);
-            let WorkQueue { held_settles, consumers, usage, .. } = self;
-            return held_settles.hold(consumers, usage, ctx.now, settle, log.name());
-        }
-        if let Err(error) = self.consumers.check_not_revoked(&settle) {
-            return self.consumers.fail_settle((key, settle.number), error);
-        }
-        if let Err(error) = self.consumers.check_link_may_settle(log, key) {
-            self.consumers.close(key, error);
-            return self.detach(log, ctx, key);
-        }
-        let others = Neighbours { moves: &self.moves, settles: &self.settles };
-        if !self.steps.must_defer(log, ctx, &others, &settle) {
-            return self.settle_in_turn(log, ctx, settle);
-        }
-        if !self.consumers.contains(key) || self.steps.defer(log, ctx, settle) {
-            return ctx.touch(log.id());
-        }
-        self.close_overloaded(log, ctx, key);
-    }
-
-    /// Processes the steps that need not wait any longer, and the settles behind them.
-    pub(super) fn process_steps(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
-        if !self.steps.begin_pass(ctx.now) || !log.may_append() {
-            return;
-        }
-        let mut has_processed = false;
-        loop {
-            let others = Neighbours { moves: &self.moves, settles: &self.settles };
-            let Some(settle) = self.steps.next_ready(log, ctx, &others) else { break };
-            self.settle_in_turn(log, ctx, settle);
-            has_processed = true;
-        }
-        if has_processed {
-            self.settles.append(log, ctx);
-        }
-    }
-
-    /// Handles a settle that waits for no step.
-    fn settle_in_turn(
-        &mut self,
-        log: &mut ReplicatedLog,
-        ctx: &mut ShardContext,
-        mut settle: ConsumerSettle,
-    ) {
-        let key = settle.consumer;
-        if let Some(step) = settle.step.take() {
-            return self.settles.add_step(log, ctx, &mut self.consumers, &settle, step.messages);
-        }
-        if !self.moves.must_defer(log, ctx, &settle) {
-            return self.settles.add(log, ctx, &mut self.consumers, &settle);
-        }
-        if self.moves.defer(log, settle) {
-            return ctx.touch(log.id());
-        }
-        self.close_overloaded(log, ctx, key);
-    }
-
-    /// Closes a consumer whose settle has no room to wait. It claims its messages again.
-    fn close_overloaded(
-        &mut self,
-        log: &mut ReplicatedLog,
-        ctx: &mut ShardContext,
-        key: ConsumerKey,
-    ) {
-        if self.consumers.contains(key) {
-            self.consumers.close(key, handover_error(log.name()));
-            self.usage.consumers_redirected(ctx.now);
-        }
-        self.detach(log, ctx, key);
-    }
-
     /// Detaches a consumer. If it is relayed, its broker has not said what its client received.
     pub(super) fn detach(
         &mut self,
@@ -176,11 +91,11 @@ impl WorkQueue {
         is_blameless: bool,
     ) {
         self.held_attaches.remove(key);
-        self.finish_deferred(log, ctx, key);
         self.barriers.remove_pull(key);
         if !log.may_append() {
-            return self.held_settles.hold_detach(&mut self.consumers, key);
+            return self.hold_detach(key);
         }
+        self.finish_line(log, ctx, key);
         let Some(departure) = self.consumers.remove(log, key) else { return };
         log.uncount_return(key);
         self.note_departure(ctx.now, departure);
@@ -191,6 +106,14 @@ impl WorkQueue {
         }
         append_outcomes(log, ctx, records);
         ctx.touch(log.id());
+    }
+
+    /// Holds a detach behind the consumer's waiting settles until the leadership is decided, at most
+    /// once per consumer.
+    pub fn hold_detach(&mut self, key: ConsumerKey) {
+        if self.consumers.mark_detaching(key) {
+            self.held_detaches.push(key);
+        }
     }
 
     /// Detaches a relayed consumer whose client received only some messages. The others become
@@ -204,32 +127,11 @@ impl WorkQueue {
     ) {
         // Otherwise the detach is held, behind settles that still need their messages.
         if log.may_append() {
-            self.finish_deferred(log, ctx, key);
+            self.finish_line(log, ctx, key);
             self.consumers.recall_unsent(log, key);
             log.machine_mut().recall_except(key.0, &closing.delivered);
         }
         self.remove_consumer(log, ctx, key, closing.is_shutdown);
-    }
-
-    /// Applies the deferred acks and requeues of a departing consumer. The messages of its deferred
-    /// moves, rejects and steps are requeued with the rest. It must be removed in the same step, because a
-    /// cumulative confirm would cover those too (G3).
-    fn finish_deferred(
-        &mut self,
-        log: &mut ReplicatedLog,
-        ctx: &mut ShardContext,
-        key: ConsumerKey,
-    ) {
-        let mut deferred = self.moves.remove_consumer(key);
-        deferred.extend(self.steps.remove_consumer(key));
-        if !log.may_append() || self.consumers.check_link_may_settle(log, key).is_err() {
-            return;
-        }
-        for settle in deferred {
-            if matches!(settle.settlement, Settlement::Ack | Settlement::Return) {
-                self.settles.add(log, ctx, &mut self.consumers, &settle);
-            }
-        }
     }
 
     /// Changes a relayed consumer's flow control. This appends nothing, so it need not wait for a
