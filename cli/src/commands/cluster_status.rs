@@ -25,7 +25,7 @@ pub async fn run(client: &Client, json: bool, check: bool) -> Result<(), Failure
             Err(why) => print_line(&format!("\nThe brokers' loads are unknown: {why}."))?,
         }
     }
-    match view.issues().len() - view.near_limits {
+    match view.issues().iter().filter(|issue| issue.fails_check()).count() {
         needs @ 1.. if check => Err(Failure::NotDone(format!(
             "{} attention: see above",
             counted(needs as u64, "issue needs", "issues need")

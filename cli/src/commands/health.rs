@@ -2,8 +2,8 @@
 
 pub use bellwether_management::operations::conditions::Conditions;
 pub use bellwether_management::operations::health::HealthView;
-use bellwether_management::operations::health::{Issue, Subject};
 pub use bellwether_management::operations::health_report::HealthReport;
+use bellwether_management::operations::issue::Issue;
 use bellwether_management::operations::text::{qualified_name, some_of};
 use bellwether_protocol::ids::BrokerId;
 
@@ -38,22 +38,27 @@ fn shown_columns<T>(conditions: &Conditions, [rack, degraded]: [T; 2]) -> Vec<T>
     rack.into_iter().chain(any_is_degraded.then_some(degraded)).collect()
 }
 
-fn line(Issue { text, subject, .. }: &Issue) -> String {
-    match subject {
-        Subject::Cluster => text.clone(),
-        Subject::Queues(queues) => {
+fn line(issue: &Issue) -> String {
+    match issue {
+        Issue::Queues(_, queues) | Issue::TopicLogs(_, queues) => {
             let named = queues.first.iter().map(|(host, name)| qualified_name(host, name.as_str()));
             let first = queues.first.first().map(|(host, name)| in_command(host, name.as_str()));
             let first = first.unwrap_or_else(|| "NAME".to_owned());
             let list = some_of(&named.collect::<Vec<_>>(), queues.count);
-            format!("{text}{list} — `bellwether queue explain {first}`")
+            format!("{issue}{list} — `bellwether queue explain {first}`")
         }
-        Subject::Replicas { count, first } => {
+        Issue::Replicas { count, first, .. } => {
             let named = first.iter().map(|(host, name, broker)| {
                 format!("{} on broker {broker}", qualified_name(host, name.as_str()))
             });
-            format!("{text}{}", some_of(&named.collect::<Vec<_>>(), *count))
+            format!("{issue}{}", some_of(&named.collect::<Vec<_>>(), *count))
         }
+        Issue::CoordinatorUnreachable
+        | Issue::NotLive { .. }
+        | Issue::NotQueried(_)
+        | Issue::Broker(..)
+        | Issue::RackFloor { .. }
+        | Issue::Finding(..) => issue.to_string(),
     }
 }
 

@@ -128,16 +128,6 @@ impl Conditions {
         })
     }
 
-    /// A finding for each broker that has joined with a release that the others do not support.
-    pub fn too_old_lines(&self) -> impl Iterator<Item = String> {
-        self.registered.too_old.iter().map(|(broker, version)| {
-            format!(
-                "Broker {broker} runs version {version}, which is too old for the other brokers. \
-                 Stop it and upgrade it. Until then, no upgraded broker can start or rejoin."
-            )
-        })
-    }
-
     /// Reminds of the last step of an upgrade. Waiting with it is intended, and no issue.
     pub fn finalize_line(&self) -> Option<&'static str> {
         self.registered.awaits_finalizing.then_some(
@@ -219,9 +209,9 @@ impl Degradation {
         }
     }
 
-    /// The finding, its effect and what to do about it.
-    pub fn describe(&self, broker: BrokerId) -> String {
-        let finding = format!("Broker {broker} {}", self.finding());
+    /// The finding, followed by its effect and what to do about it.
+    pub fn with_effect(&self) -> String {
+        let finding = self.finding();
         match self {
             Degradation::DiskStalled => format!(
                 "{finding}. It gives up leadership wherever another broker can lead, and its \

@@ -10,6 +10,9 @@ use super::recovery::{salvage_brokers, successor, verdict};
 pub use super::text::{brokers, time};
 use super::text::{grouped, quote_for_shell};
 
+/// How the advice for a queue with a spare replica begins.
+pub(super) const NO_RISK_YET: &str = "Nothing is at risk yet: publishes are still confirmed.";
+
 /// A queue's health in machine-readable form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -112,7 +115,11 @@ fn add_degraded_brokers(facts: &Facts, explanation: &mut Explanation) {
     let mut degraded: Vec<BrokerId> = facts.hosts.iter().map(|host| host.broker).collect();
     degraded.retain(|broker| !facts.brokers.degradations(*broker).is_empty());
     let lines = degraded.iter().flat_map(|broker| {
-        facts.brokers.degradations(*broker).into_iter().map(|one| one.describe(*broker))
+        facts
+            .brokers
+            .degradations(*broker)
+            .into_iter()
+            .map(move |one| format!("Broker {broker} {}", one.with_effect()))
     });
     explanation.missing.splice(..0, lines);
     if explanation.verdict == Verdict::Healthy && !degraded.is_empty() {
@@ -292,7 +299,7 @@ fn under_replicated(
             "Confirmed messages are stored on one disk only and would be lost with it. \
              Restore the other replicas first."
         }
-        _ => "Nothing is at risk yet: publishes are still confirmed.",
+        _ => NO_RISK_YET,
     };
     let remedy = if !lacking.is_empty() && lacking.iter().all(|one| facts.is_slow(*one)) {
         "If another replica fails, a slow one rejoins as soon as it has caught up."

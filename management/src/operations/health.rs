@@ -1,69 +1,22 @@
 //! Cluster health: collects a report from every live broker and lists the issues by severity, and
 //! causes before their effects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bellwether_client::admin::{AffectedQueues, BrokerAddress, ClusterStatus, HealthReport};
-use bellwether_client::stats::BrokerCondition;
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueName, VirtualHost};
+use bellwether_client::stats::{BrokerCondition, BrokerConditions};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::blocked_transfers::BlockedTransfers;
 use super::conditions::{Conditions, Degradation};
 use super::index_overruns::IndexOverruns;
+use super::issue::{BrokerTrouble, Finding, Issue, QueueTrouble, ReplicaTrouble};
 use super::leftovers::ClusterLeftovers;
-use super::text::{brokers, grouped};
 
 /// Per-broker timeout, so that one frozen broker cannot block the whole report.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-
-const COORDINATOR: &str = "The coordinator cannot be reached: elections and declarations are \
-    blocked, and the status below may be stale.";
-const LEFT_BEHIND: &str = "is left behind: it runs, but cannot reach the coordinator, and sends \
-    its clients away. Check its network path to ZooKeeper";
-const FAILED_DISK: &str = "has a failed disk: repair or replace it, and restart the broker";
-const CORRUPTION: &str = "has detected corrupt or missing data since it started: see its log for the \
-    location, and check the disk. A damaged replica is fetched again from a whole one; for a queue \
-    that has none, `bellwether recover` salvages the intact messages";
-const BELOW_MIN_ISR: &str = "below min-isr (cannot confirm publishes)";
-const LOWERED_MIN_ISR: &str = "with a lowered min-isr (until enough replicas are in sync)";
-const NO_DESCRIPTOR: &str = "has no file descriptor left for its journal and refuses publishes: \
-    raise the open file limit (LimitNOFILE), or lower connections-max";
-const LOW_DISK: &str =
-    "is low on disk space: it throttles producers and refuses publishes to queues of class bulk";
-const MEMORY: &str = "has reached its memory-limit: producers are blocked until consumers catch \
-    up; its log names the largest pool";
-
-/// Something that needs an operator.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Issue {
-    pub severity: Severity,
-    /// What is wrong. It counts the queues or replicas in `subject` but does not name them.
-    pub text: String,
-    pub subject: Subject,
-}
-
-/// How urgent an issue is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Severity {
-    /// A broker is down, some requests fail, or data was lost.
-    Critical,
-    /// The cluster works, with less redundancy or headroom.
-    Warning,
-}
-
-/// What an issue affects.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Subject {
-    /// The cluster, or the brokers that the text names.
-    Cluster,
-    Queues(AffectedQueues),
-    Replicas {
-        count: u64,
-        first: BTreeSet<(VirtualHost, QueueName, BrokerId)>,
-    },
-}
 
 /// One broker's health report, or the reason it is unavailable.
 pub type BrokerReport = (BrokerId, Result<HealthReport, ReportError>);
@@ -135,8 +88,6 @@ pub struct HealthView {
     pub leftovers: ClusterLeftovers,
     /// The issues of links, MQTT sessions and limits.
     pub(super) tenant_issues: Vec<Issue>,
-    /// How many of the issues only say that a tenant is near a limit. They fail no check.
-    pub near_limits: usize,
     /// The note on messages that consumers have held for long.
     pub(super) long_holds: Option<String>,
 }
@@ -166,7 +117,6 @@ impl HealthView {
             overruns: IndexOverruns::default(),
             leftovers: ClusterLeftovers::default(),
             tenant_issues: Vec::new(),
-            near_limits: 0,
             long_holds: None,
         }
     }
@@ -184,7 +134,7 @@ impl HealthView {
             self.answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
         let mut all = self.broker_issues(&reports);
         all.extend(self.queue_issues(&reports));
-        all.sort_by_key(|issue| issue.severity != Severity::Critical);
+        all.sort_by_key(Issue::severity);
         all
     }
 
@@ -201,70 +151,68 @@ impl HealthView {
     /// What is wrong with the coordinator and the brokers.
     fn broker_issues(&self, reports: &[&HealthReport]) -> Vec<Issue> {
         use Degradation::{ClockDisputed, ClockSkewed, DiskFull, DiskStalled, Slow};
-        use Severity::{Critical, Warning};
-        let on_brokers = |severity, has_issue: fn(&HealthReport) -> bool, what: &'static str| {
-            let affected = reports.iter().filter(move |one| has_issue(one));
-            affected.map(move |one| issue(severity, format!("Broker {} {what}.", one.broker)))
+        let reported = |trouble: BrokerTrouble, has_it: fn(&HealthReport) -> bool| {
+            let affected = reports.iter().filter(move |one| has_it(one));
+            affected.map(move |one| Issue::Broker(one.broker, trouble.clone()))
         };
         let degraded = self.degradations(reports);
-        let degraded = |severity, is_of_kind: fn(&Degradation) -> bool| {
+        let degraded = |is_of_kind: fn(&Degradation) -> bool| {
             let affected = degraded.iter().filter(move |(_, one)| is_of_kind(one));
-            affected.map(move |(broker, one)| issue(severity, one.describe(*broker)))
+            affected.map(|(id, one)| Issue::Broker(*id, BrokerTrouble::Degraded(one.clone())))
         };
+        let BrokerConditions { left_behind, too_old, .. } = &self.conditions.registered;
         let mut all = Vec::new();
-        all.extend(
-            (!self.status.coordinator_connected).then(|| issue(Critical, COORDINATOR.into())),
-        );
+        all.extend((!self.status.coordinator_connected).then_some(Issue::CoordinatorUnreachable));
         all.extend(self.absent_brokers());
-        let left_behind = self.conditions.registered.left_behind.iter();
-        all.extend(left_behind.map(|id| issue(Critical, format!("Broker {id} {LEFT_BEHIND}."))));
-        all.extend(self.conditions.too_old_lines().map(|text| issue(Critical, text)));
-        all.extend(on_brokers(Critical, |one| one.store_failed, FAILED_DISK));
-        all.extend(degraded(Critical, |one| *one == DiskStalled));
-        all.extend(degraded(Critical, |one| matches!(one, DiskFull { .. })));
-        all.extend(on_brokers(Critical, |one| one.journal_starved, NO_DESCRIPTOR));
-        all.extend(on_brokers(Critical, |one| one.memory_above_limit, MEMORY));
-        all.extend(degraded(Warning, |one| matches!(one, Slow { .. })));
-        all.extend(degraded(Warning, |one| matches!(one, ClockSkewed { .. } | ClockDisputed)));
+        all.extend(left_behind.iter().map(|id| Issue::Broker(*id, BrokerTrouble::LeftBehind)));
+        for (id, version) in too_old.iter().cloned() {
+            all.push(Issue::Broker(id, BrokerTrouble::TooOld { version }));
+        }
+        all.extend(reported(BrokerTrouble::FailedDisk, |one| one.store_failed));
+        all.extend(degraded(|one| *one == DiskStalled));
+        all.extend(degraded(|one| matches!(one, DiskFull { .. })));
+        all.extend(reported(BrokerTrouble::NoDescriptor, |one| one.journal_starved));
+        all.extend(reported(BrokerTrouble::MemoryLimit, |one| one.memory_above_limit));
+        all.extend(degraded(|one| matches!(one, Slow { .. })));
+        all.extend(degraded(|one| matches!(one, ClockSkewed { .. } | ClockDisputed)));
         all.extend(report_errors(&self.answers));
-        all.extend(on_brokers(Warning, |one| one.damage > 0, CORRUPTION));
-        all.extend(on_brokers(Warning, |one| one.disk_low && !one.disk_full, LOW_DISK));
-        let certificates = reports.iter().filter_map(|one| certificate_issue(one));
-        all.extend(certificates.map(|text| issue(Warning, text)));
+        all.extend(reported(BrokerTrouble::Corruption, |one| one.damage > 0));
+        all.extend(reported(BrokerTrouble::LowDisk, |one| one.disk_low && !one.disk_full));
+        all.extend(reports.iter().filter_map(|one| certificate_issue(one)));
         all
     }
 
     /// What is wrong with queues, links and tenants.
     fn queue_issues(&self, reports: &[&HealthReport]) -> Vec<Issue> {
-        use Severity::{Critical, Warning};
-        let warning = |text| issue(Warning, text);
         let has_answered = |broker| reports.iter().any(|one| one.broker == broker);
+        let registered = &self.conditions.registered;
         let mut all = Vec::from_iter(stopped(reports, &self.leftovers));
         all.extend(self.leftovers.orphan_issue());
-        all.extend(queues(Critical, "without a leader", &self.without_leader));
+        all.extend(Issue::of_queues(QueueTrouble::WithoutLeader, &self.without_leader));
         all.extend(self.rack_floor());
-        all.extend(queues(Critical, BELOW_MIN_ISR, &self.below_min_isr));
-        all.extend(queues(Critical, "tainted (by an unclean leader election)", &self.tainted));
-        all.extend(queues(Warning, "under-replicated", &self.under_replicated));
-        all.extend(queues(Warning, LOWERED_MIN_ISR, &self.conditions.registered.lowered_min_isr));
+        all.extend(Issue::of_queues(QueueTrouble::BelowMinIsr, &self.below_min_isr));
+        all.extend(Issue::of_queues(QueueTrouble::Tainted, &self.tainted));
+        all.extend(Issue::of_queues(QueueTrouble::UnderReplicated, &self.under_replicated));
+        all.extend(Issue::of_queues(QueueTrouble::LoweredMinIsr, &registered.lowered_min_isr));
         all.extend(self.leftovers.warnings(has_answered));
-        all.extend(self.stuck.iter().cloned().map(warning));
+        all.extend(Finding::BlockedMove.issues(self.stuck.clone()));
         all.extend(self.overruns.issues(has_answered));
         all.extend_from_slice(&self.tenant_issues);
-        all.extend(self.transfers.lines(has_answered).into_iter().map(warning));
-        all.extend(self.critical_racks());
-        all.extend(self.conditions.site_warnings().into_iter().map(warning));
-        all.extend(self.conditions.import_problem_lines().map(warning));
+        all.extend(Finding::BlockedTransfer.issues(self.transfers.lines(has_answered)));
+        for (rack, affected) in &registered.critical_racks {
+            let trouble = QueueTrouble::DependOn(self.conditions.describe_rack(rack));
+            all.extend(Issue::of_queues(trouble, affected));
+        }
+        all.extend(Finding::Site.issues(self.conditions.site_warnings()));
+        all.extend(Finding::Import.issues(self.conditions.import_problem_lines()));
         all
     }
 
-    /// Only a warning if they were drained of all replicas.
     fn absent_brokers(&self) -> Option<Issue> {
         let absent = &self.status.absent;
         let is_missed = absent.iter().any(|one| one.copies > 0 || one.drain.is_none());
-        let severity = if is_missed { Severity::Critical } else { Severity::Warning };
-        let ids: Vec<BrokerId> = absent.iter().map(|one| one.broker).collect();
-        (!ids.is_empty()).then(|| issue(severity, format!("Not live: {}.", brokers(&ids))))
+        let brokers = Vec::from_iter(absent.iter().map(|one| one.broker));
+        (!brokers.is_empty()).then_some(Issue::NotLive { brokers, is_missed })
     }
 
     /// A broker's own report counts as well as its registration, which it cannot update without
@@ -284,36 +232,11 @@ impl HealthView {
         each.collect()
     }
 
-    /// Its queues are named as being below min-isr.
     fn rack_floor(&self) -> Option<Issue> {
         let paused = self.conditions.registered.racks.below_min_racks.count;
-        let text = format!(
-            "min-racks is 2, and pauses the confirms and deliveries of the queues whose live \
-             in-sync replicas are in one rack: {}. {}",
-            grouped(paused),
-            self.conditions.rack_floor_advice()
-        );
-        (paused > 0).then(|| issue(Severity::Critical, text))
+        (paused > 0)
+            .then(|| Issue::RackFloor { paused, advice: self.conditions.rack_floor_advice() })
     }
-
-    fn critical_racks(&self) -> impl Iterator<Item = Issue> {
-        self.conditions.registered.critical_racks.iter().filter_map(|(rack, affected)| {
-            let rack = self.conditions.describe_rack(rack);
-            queues(Severity::Warning, &format!("that would stop if {rack} were lost"), affected)
-        })
-    }
-}
-
-fn issue(severity: Severity, text: String) -> Issue {
-    Issue { severity, text, subject: Subject::Cluster }
-}
-
-fn queues(severity: Severity, what: &str, troubled: &AffectedQueues) -> Option<Issue> {
-    (troubled.count > 0).then(|| Issue {
-        severity,
-        text: format!("Queues {what}: {}", grouped(troubled.count)),
-        subject: Subject::Queues(troubled.clone()),
-    })
 }
 
 /// Orphaned logs have an issue of their own.
@@ -328,30 +251,14 @@ fn stopped(reports: &[&HealthReport], leftovers: &ClusterLeftovers) -> Option<Is
         one.stopped.iter().map(|copy| (copy.virtual_host.clone(), copy.queue.clone(), one.broker))
     });
     let first = first.filter(|replica| !orphans.contains(replica));
-    (count > 0).then(|| Issue {
-        severity: Severity::Critical,
-        text: format!("Replicas stopped after an error: {}", grouped(count)),
-        subject: Subject::Replicas { count, first: first.collect() },
-    })
+    let trouble = ReplicaTrouble::Stopped;
+    (count > 0).then(|| Issue::Replicas { trouble, count, first: first.collect() })
 }
 
-/// Reports a rejected or expiring certificate. Open connections keep working, so the problem would
-/// otherwise stay hidden until clients reconnect.
-fn certificate_issue(one: &HealthReport) -> Option<String> {
-    let refused = one.certificate_refused.then_some(
-        "rejected its new certificate files and still uses the old ones: see its log for the \
-         reason",
-    );
-    let ends = one.certificate_ends.map(|ends| {
-        let at = std::time::UNIX_EPOCH + Duration::from_secs(ends);
-        format!(
-            "uses a certificate that expires at {}: new connections fail after that, so replace \
-             it",
-            humantime::format_rfc3339_seconds(at)
-        )
-    });
-    let problems: Vec<String> = refused.map(str::to_owned).into_iter().chain(ends).collect();
-    (!problems.is_empty()).then(|| format!("Broker {} {}.", one.broker, problems.join("; and it ")))
+fn certificate_issue(one: &HealthReport) -> Option<Issue> {
+    let (is_refused, ends_unix_s) = (one.certificate_refused, one.certificate_ends);
+    let trouble = BrokerTrouble::Certificate { is_refused, ends_unix_s };
+    (is_refused || ends_unix_s.is_some()).then_some(Issue::Broker(one.broker, trouble))
 }
 
 fn report_errors(answers: &[BrokerReport]) -> Vec<Issue> {
@@ -361,23 +268,15 @@ fn report_errors(answers: &[BrokerReport]) -> Vec<Issue> {
             Ok(_) => {}
             Err(ReportError::RequiresTls) => secure.push(*broker),
             Err(ReportError::Refused(why)) => {
-                let text = format!("Broker {broker} is live but refused the health query: {why}.");
-                issues.push(issue(Severity::Warning, text));
+                issues.push(Issue::Broker(*broker, BrokerTrouble::RefusedQuery(why.clone())));
             }
             Err(ReportError::NoResponse(why)) => {
-                let text = format!("Broker {broker} is live but did not respond ({why}).");
-                issues.push(issue(Severity::Critical, text));
+                issues.push(Issue::Broker(*broker, BrokerTrouble::NoResponse(why.clone())));
             }
         }
     }
     if !secure.is_empty() {
-        let verb = if secure.len() == 1 { "requires" } else { "require" };
-        let text = format!(
-            "Live, but not queried: {} {verb} TLS. Pass --tls, or --tls-ca FILE with the CA of \
-             their certificates.",
-            brokers(&secure)
-        );
-        issues.push(issue(Severity::Warning, text));
+        issues.push(Issue::NotQueried(secure));
     }
     issues
 }

@@ -46,8 +46,7 @@ impl HealthReport {
         (view.transfers, view.leftovers, view.overruns) = (transfers, leftovers, overruns);
         let (of_links, of_sessions, of_limits, long_holds) = tenants;
         view.long_holds = long_holds;
-        view.near_limits = of_limits.near.len();
-        view.tenant_issues = [of_links, of_sessions, of_limits.failing, of_limits.near].concat();
+        view.tenant_issues = [of_links, of_sessions, of_limits].concat();
         Ok(HealthReport { view, moves, balance: balance.map_err(|why| why.to_string()) })
     }
 }

@@ -1,5 +1,5 @@
 //! Index overruns: asks every broker for the replicas that exceed their share of its memory for
-//! indexes, and words them as health issues.
+//! indexes, and reports them as health issues.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,13 +8,9 @@ use bellwether_client::admin::ClusterStatus;
 use bellwether_client::{BrokerId, Client, QueueName, VirtualHost};
 use futures::future::join_all;
 
-use super::health::{Issue, Severity, Subject};
-use super::text::grouped;
+use super::issue::{BrokerTrouble, Issue, ReplicaTrouble};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-
-const OVERRUN: &str = "Replicas out of index memory (as leaders they refuse publishes; shorten the \
-    backlog or raise memory-limit)";
 
 /// The answers of all live brokers.
 #[derive(Debug, Default)]
@@ -46,16 +42,14 @@ impl IndexOverruns {
 
     /// A broker that did not answer the health query either is already reported.
     pub fn issues(&self, has_answered: impl Fn(BrokerId) -> bool) -> Vec<Issue> {
-        let overruns = (self.count > 0).then(|| Issue {
-            severity: Severity::Critical,
-            text: format!("{OVERRUN}: {}", grouped(self.count)),
-            subject: Subject::Replicas { count: self.count, first: self.first.clone() },
+        let overruns = (self.count > 0).then(|| Issue::Replicas {
+            trouble: ReplicaTrouble::OutOfIndexMemory,
+            count: self.count,
+            first: self.first.clone(),
         });
-        let failures = self.failures.iter().filter(|(broker, _)| has_answered(*broker));
-        let failures = failures.map(|(id, why)| Issue {
-            severity: Severity::Warning,
-            text: format!("Broker {id} did not report its index memory: {why}."),
-            subject: Subject::Cluster,
+        let failures = self.failures.iter().filter(|(broker, _)| has_answered(*broker)).cloned();
+        let failures = failures.map(|(id, why)| {
+            Issue::Broker(id, BrokerTrouble::Unreported { what: "index memory", why })
         });
         overruns.into_iter().chain(failures).collect()
     }

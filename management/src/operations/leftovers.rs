@@ -10,18 +10,13 @@ use bellwether_client::{BrokerId, Client, QueryError, QueueName, VirtualHost};
 use bellwether_protocol::client::{Leftovers, OfflineFiles};
 use futures::future::join_all;
 
-use super::health::{Issue, Severity, Subject};
-use super::text::{brokers, grouped, size};
+use super::issue::{BrokerTrouble, Issue, ReplicaTrouble};
+use super::text::{brokers, size};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The replicas that an issue names. The commands list them all.
 const NAMED_MAX: usize = 5;
-
-const ORPHANED: &str = "Replicas stopped because their queues no longer exist (if those were \
-    deleted, run `bellwether cluster drop-orphaned-logs`)";
-const WAITING: &str = "Replicas that cannot set aside messages which their leader lacks (free disk \
-    space, or give the messages up with `bellwether set-aside discard QUEUE`)";
 
 /// The answers of all live brokers.
 #[derive(Debug, Default)]
@@ -83,7 +78,7 @@ impl ClusterLeftovers {
     }
 
     pub fn orphan_issue(&self) -> Option<Issue> {
-        replicas(Severity::Critical, ORPHANED, self.orphans())
+        replicas(ReplicaTrouble::Orphaned, self.orphans())
     }
 
     /// A broker that did not answer the health query either is already reported.
@@ -96,10 +91,11 @@ impl ClusterLeftovers {
             }
         }
         let mut issues = Vec::new();
-        issues.extend(replicas(Severity::Warning, WAITING, waiting));
+        issues.extend(replicas(ReplicaTrouble::CannotSetAside, waiting));
         for (broker, why) in self.failures.iter().filter(|(broker, _)| has_answered(*broker)) {
-            let text = format!("Broker {broker} did not report its set-aside messages: {why}.");
-            issues.push(Issue { severity: Severity::Warning, text, subject: Subject::Cluster });
+            let trouble =
+                BrokerTrouble::Unreported { what: "set-aside messages", why: why.to_string() };
+            issues.push(Issue::Broker(*broker, trouble));
         }
         issues
     }
@@ -151,14 +147,10 @@ pub fn offline_files(holders: &[Holder]) -> Vec<&OfflineFiles> {
 }
 
 fn replicas(
-    severity: Severity,
-    what: &str,
+    trouble: ReplicaTrouble,
     all: BTreeSet<(VirtualHost, QueueName, BrokerId)>,
 ) -> Option<Issue> {
     let count = all.len() as u64;
-    (count > 0).then(|| Issue {
-        severity,
-        text: format!("{what}: {}", grouped(count)),
-        subject: Subject::Replicas { count, first: all.into_iter().take(NAMED_MAX).collect() },
-    })
+    let first = all.into_iter().take(NAMED_MAX).collect();
+    (count > 0).then_some(Issue::Replicas { trouble, count, first })
 }

@@ -10,8 +10,8 @@ use bellwether_client::{Client, QueueName, VirtualHost};
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::diagnosis::{Explanation, Verdict};
-use super::health::{Issue, Severity, Subject};
+use super::diagnosis::{Explanation, NO_RISK_YET, Verdict};
+use super::issue::{Finding, Issue};
 use super::text::grouped;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,22 +28,10 @@ const MAKE_ROOM: &str = "Consume or purge messages, shorten a stream's retention
 const LIFT_CAP: &str = "Cancel scheduled messages, unblock the target of the dead letters, or raise \
     the cap with `bellwether operator-policy set`.";
 
-/// The issues of all limits.
-pub(super) struct LimitIssues {
-    pub failing: Vec<Issue>,
-    /// The limits of which 80% or more is used. Each concerns only its tenant.
-    pub near: Vec<Issue>,
-}
-
-pub(super) async fn issues(client: &Client) -> LimitIssues {
+pub(super) async fn issues(client: &Client) -> Vec<Issue> {
     let (reached, others): (Vec<_>, Vec<_>) = match measure(client, None).await {
         Ok(limits) => limits.into_iter().filter(is_unintended).partition(refuses_publishes),
-        Err(text) => {
-            return LimitIssues {
-                failing: as_issues(Severity::Warning, vec![text]),
-                near: Vec::new(),
-            };
-        }
+        Err(text) => return vec![Issue::Finding(Finding::LimitUnknown, text)],
     };
     let mut failing = join_all(reached.iter().take(NAMED_MAX).map(|it| outage(client, it))).await;
     if reached.len() > NAMED_MAX {
@@ -54,10 +42,7 @@ pub(super) async fn issues(client: &Client) -> LimitIssues {
         let more = near.split_off(NAMED_MAX).len();
         near.push(format!("More limits that are nearly reached: {more}."));
     }
-    LimitIssues {
-        failing: as_issues(Severity::Critical, failing),
-        near: as_issues(Severity::Warning, near),
-    }
+    Finding::LimitReached.issues(failing).chain(Finding::LimitNear.issues(near)).collect()
 }
 
 /// Adds to a queue's diagnosis the limits at which it refuses publishes.
@@ -78,7 +63,7 @@ pub(super) async fn add_to(explanation: &mut Explanation, client: &Client, queue
             explanation.verdict = Verdict::LimitReached;
             explanation.sentence =
                 format!("Queue {queue} refuses publishes, because {} is reached.", reached.limit);
-            explanation.advice.retain(|line| !line.contains("still confirmed"));
+            explanation.advice.retain(|line| !line.starts_with(NO_RISK_YET));
         }
         explanation.missing.push(outage(client, &reached).await);
         explanation
@@ -173,8 +158,4 @@ async fn blocked(client: &Client, host: &VirtualHost) -> Vec<String> {
         names.push(format!("and {} more", blocked.len() - DETAILS_MAX));
     }
     names
-}
-
-fn as_issues(severity: Severity, texts: Vec<String>) -> Vec<Issue> {
-    texts.into_iter().map(|text| Issue { severity, text, subject: Subject::Cluster }).collect()
 }

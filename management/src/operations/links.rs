@@ -6,7 +6,7 @@ use bellwether_client::Client;
 use bellwether_client::stats::{LinkEnd, LinkState, LinkStats};
 use serde_json::{Value, json};
 
-use super::health::{Issue, Severity, Subject};
+use super::issue::{Finding, Issue};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -29,8 +29,7 @@ pub async fn issues(client: &Client) -> Vec<Issue> {
         let more = texts.split_off(NAMED_MAX).len();
         texts.push(format!("More links that do not work: {more}. See `bellwether link list`."));
     }
-    let issue = |text| Issue { severity: Severity::Warning, text, subject: Subject::Cluster };
-    texts.into_iter().map(issue).collect()
+    Finding::Link.issues(texts).collect()
 }
 
 /// One issue for all stopped links, without a grace time, because none starts by itself.

@@ -17,6 +17,7 @@ pub mod groups;
 pub mod health;
 pub mod health_report;
 pub mod index_overruns;
+pub mod issue;
 pub mod kept;
 pub mod leader_findings;
 pub mod leftovers;

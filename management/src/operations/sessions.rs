@@ -6,7 +6,7 @@ use bellwether_client::Client;
 use bellwether_client::admin::{RetainedMessage, SessionSummary, TopicTotals};
 use serde_json::{Value, json};
 
-use super::health::{Issue, Severity, Subject};
+use super::issue::{Finding, Issue};
 use super::text::{size, vhost_flag};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,8 +27,7 @@ pub async fn issues(client: &Client) -> Vec<Issue> {
             "More virtual hosts near that limit: {more}. See `bellwether session totals`."
         ));
     }
-    let issue = |text| Issue { severity: Severity::Warning, text, subject: Subject::Cluster };
-    texts.into_iter().map(issue).collect()
+    Finding::Sessions.issues(texts).collect()
 }
 
 fn problem(host: &TopicTotals) -> Option<String> {

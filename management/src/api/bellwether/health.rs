@@ -8,9 +8,8 @@ use serde_json::{Value, json};
 
 use crate::Caller;
 use crate::api::{Answer, Route};
-use crate::operations::health::{Issue, Severity, Subject};
 use crate::operations::health_report::HealthReport;
-use crate::operations::text::grouped;
+use crate::operations::issue::{Finding, Issue, QueueTrouble, Severity};
 use crate::operations::{open_ports, replica_moves};
 
 /// Maximum number of queues named per issue. The rest are only counted.
@@ -38,64 +37,49 @@ async fn list(caller: Caller) -> Answer {
     let ports = conditions.registered.open_ports.iter();
     let ports = open_ports::lines(ports.filter(|port| port.setting != open_ports::METRICS_SETTING));
     let retyped: Vec<String> = conditions.retyped_exchange_lines().collect();
-    let paused = conditions.registered.paused.clone();
     let mut issues = view.issues();
     // The command line prints these notes below the issues.
     let notes =
         moves.iter().map(replica_moves::describe).chain(ports).chain(retyped).chain(view.notes());
-    issues.extend(notes.map(|text| Issue {
-        severity: Severity::Warning,
-        text,
-        subject: Subject::Cluster,
-    }));
-    if paused.count > 0 {
-        issues.push(Issue {
-            severity: Severity::Warning,
-            text: format!("Queues whose deliveries are paused: {}", grouped(paused.count)),
-            subject: Subject::Queues(paused),
-        });
-    }
+    issues.extend(Finding::Note.issues(notes));
+    issues.extend(Issue::of_queues(QueueTrouble::Paused, &conditions.registered.paused));
     let issues = issues.into_iter().flat_map(split_off_topic_logs);
     Ok(Json(issues.map(|issue| as_json(&issue)).collect()))
 }
 
 /// Counts topic logs in an issue of their own, because the API's totals do not count them as queues.
 fn split_off_topic_logs(issue: Issue) -> Vec<Issue> {
-    let Subject::Queues(all) = &issue.subject else { return vec![issue] };
-    let ending = format!(": {}", grouped(all.count));
-    let trouble = issue.text.strip_prefix("Queues ").and_then(|rest| rest.strip_suffix(&ending));
-    let Some(trouble) = trouble else { return vec![issue] };
+    let Issue::Queues(trouble, all) = issue else { return vec![issue] };
     let (logs, queues): (Vec<_>, Vec<_>) =
-        all.first.iter().cloned().partition(|(_, name)| is_topic_log(name.as_str()));
+        all.first.into_iter().partition(|(_, name)| is_topic_log(name.as_str()));
     let logs = AffectedQueues { count: logs.len() as u64, first: logs };
     let queues = AffectedQueues { count: all.count.saturating_sub(logs.count), first: queues };
-    [("Queues", queues), ("MQTT and STOMP topic logs", logs)]
-        .into_iter()
-        .filter(|(_, part)| part.count > 0)
-        .map(|(what, part)| Issue {
-            severity: issue.severity,
-            text: format!("{what} {trouble}: {}", grouped(part.count)),
-            subject: Subject::Queues(part),
-        })
-        .collect()
+    let of_queues = Issue::of_queues(trouble.clone(), &queues);
+    let of_logs = (logs.count > 0).then_some(Issue::TopicLogs(trouble, logs));
+    of_queues.into_iter().chain(of_logs).collect()
 }
 
 fn as_json(issue: &Issue) -> Value {
     let queue = |host: &VirtualHost, name: &QueueName| json!({ "vhost": host.as_str(), "name": name.as_str() });
-    let (count, mut queues): (u64, Vec<Value>) = match &issue.subject {
-        Subject::Cluster => (0, Vec::new()),
-        Subject::Queues(all) => {
+    let (count, mut queues): (u64, Vec<Value>) = match issue {
+        Issue::Queues(_, all) | Issue::TopicLogs(_, all) => {
             (all.count, all.first.iter().map(|(host, name)| queue(host, name)).collect())
         }
-        Subject::Replicas { count, first } => {
+        Issue::Replicas { count, first, .. } => {
             (*count, first.iter().map(|(host, name, _)| queue(host, name)).collect())
         }
+        Issue::CoordinatorUnreachable
+        | Issue::NotLive { .. }
+        | Issue::NotQueried(_)
+        | Issue::Broker(..)
+        | Issue::RackFloor { .. }
+        | Issue::Finding(..) => (0, Vec::new()),
     };
     queues.dedup();
     queues.truncate(NAMED_MAX as usize);
-    let severity = match issue.severity {
+    let severity = match issue.severity() {
         Severity::Critical => "critical",
         Severity::Warning => "warning",
     };
-    json!({ "severity": severity, "text": issue.text, "count": count, "queues": queues })
+    json!({ "severity": severity, "text": issue.to_string(), "count": count, "queues": queues })
 }
