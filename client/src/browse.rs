@@ -55,8 +55,7 @@ impl BrowsedMessage {
         &self.message.body
     }
 
-    /// What the message was doing when it was browsed. `None` for a stream's message, and from
-    /// brokers before 0.1.9.
+    /// What the message was doing when it was browsed. `None` for a stream's message.
     #[must_use]
     pub fn state(&self) -> Option<&MessageState> {
         self.state.as_ref()

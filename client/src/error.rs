@@ -193,7 +193,7 @@ operation_error! {
         NoSuchQueue = NoSuchQueue;
         /// A value is invalid, or conflicts with another option of the queue. Not done.
         InvalidOption = InvalidOption;
-        /// This kind of queue cannot be updated, or the upgrade is not finalized. Not done.
+        /// This kind of queue cannot be updated. Not done.
         NotAllowed = NotAllowed;
     }
 }

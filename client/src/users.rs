@@ -46,7 +46,7 @@ impl Client {
     /// unless `password` is the current one: that only sets the time that is left.
     ///
     /// # Errors
-    /// Returns [`ManageError`]. Brokers refuse this until their upgrade is finalized.
+    /// Returns [`ManageError`].
     pub async fn rotate_password(
         &self,
         user: &UserName,

@@ -92,13 +92,7 @@ impl<'a> Forwarder<'a> {
         let step = self.step(&delivery, output)?;
         let offset = delivery.offset();
         let Err(error) = delivery.finish(step).await else { return Ok(true) };
-        let ends_command = match &error {
-            SettleError::Refused { code, .. } => {
-                !self.follow || *code == ErrorCode::UnsupportedVersion
-            }
-            _ => false,
-        };
-        if ends_command {
+        if !self.follow && matches!(error, SettleError::Refused { .. }) {
             return Err(Failure::NotDone(format!(
                 "the output was not forwarded, and the message stays in its queue: {error}"
             )));

@@ -79,9 +79,9 @@ fn bindings(count: usize, key_bytes: usize) -> Value {
     (0..count).map(binding).collect()
 }
 
-/// A backup has format 13, whatever the format of the file that was restored.
+/// A backup has format 14, whatever the format of the file that was restored.
 pub(super) fn as_saved_today(mut definitions: Value) -> Value {
-    definitions["format"] = json!(13);
+    definitions["format"] = json!(14);
     definitions
 }
 

@@ -66,11 +66,6 @@ impl PendingStep {
         if self.invalid.is_some() {
             return self.invalid.clone();
         }
-        if !broker.steps {
-            let text = "the queue's leader is too old for steps: upgrade all brokers to 0.1.9, and \
-                        run `bellwether cluster finalize-upgrade`";
-            return Some(ErrorBody::not_done(ErrorCode::UnsupportedVersion, text));
-        }
         let (bytes, bytes_max) = (self.bytes, broker.frame_bytes_max as usize);
         (bytes > bytes_max).then(|| {
             let text = format!("a step has {bytes} bytes; at most {bytes_max} are allowed");

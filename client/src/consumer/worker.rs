@@ -14,7 +14,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bellwether_protocol::client::Settlement;
-use bellwether_protocol::error::ErrorBody;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -23,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span};
 
 use super::{Consumer, Delivery, HandlerError, HandlerLimit, Settled, Step};
-use crate::error::{CallError, ConsumeError, ErrorCode, SettleError};
+use crate::error::{ConsumeError, SettleError};
 use crate::producer::as_own_sender;
 use crate::runtime::{FOREVER, Yielder};
 use crate::spans;
@@ -276,12 +275,7 @@ impl<'a> Worker<'a> {
                     ended = Some(Ok(()));
                 }
                 () = &mut cut_off, if ended.is_some() && !limits.shutdown.is_cancelled() => {}
-                () = confirms.next(), if !confirms.pending.is_empty() => {
-                    if ended.is_none() && let Some(error) = confirms.unsupported.take() {
-                        consumer.inbox.stop();
-                        ended = Some(Err(CallError::Refused(error).into()));
-                    }
-                }
+                () = confirms.next(), if !confirms.pending.is_empty() => {}
                 next = consumer.next(), if ended.is_none() && has_room => match next {
                     Some(Ok(delivery)) => {
                         let delivery = Arc::new(delivery);
@@ -409,14 +403,12 @@ struct Confirms<'a> {
     pending: VecDeque<(u64, Verdict, Settled)>,
     summary: WorkerSummary,
     on_error: SettleErrorCallback<'a>,
-    /// The refusal of a cluster that has no steps. Every further message would fail alike.
-    unsupported: Option<ErrorBody>,
 }
 
 impl<'a> Confirms<'a> {
     fn new(on_error: SettleErrorCallback<'a>) -> Confirms<'a> {
         let summary = WorkerSummary::default();
-        Confirms { pending: VecDeque::new(), summary, on_error, unsupported: None }
+        Confirms { pending: VecDeque::new(), summary, on_error }
     }
 
     /// Returns the handler's panic, if that is how it has ended.
@@ -460,11 +452,6 @@ impl<'a> Confirms<'a> {
             (Ok(()), Verdict::Reject) => self.summary.rejected += 1,
             (Err(error), _) => {
                 self.summary.unconfirmed += 1;
-                if let SettleError::Refused { code, message } = &error
-                    && *code == ErrorCode::UnsupportedVersion
-                {
-                    self.unsupported = Some(ErrorBody::not_done(*code, message.clone()));
-                }
                 (self.on_error)(*offset, error);
             }
         }

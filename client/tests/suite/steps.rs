@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use bellwether_client::{
-    ConsumeError, Consumer, Delivery, ErrorCode, HandlerError, Outcome, SettleError, Step,
-};
-use bellwether_protocol::client::{self as wire, BrokerFrame, ClientFrame, Settlement, Welcome};
+use bellwether_client::{Consumer, Delivery, ErrorCode, HandlerError, Outcome, SettleError, Step};
+use bellwether_protocol::client::{self as wire, BrokerFrame, ClientFrame, Settlement};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange};
 
@@ -160,28 +158,4 @@ async fn handler_error_requeues_or_rejects_with_its_reason() {
         assert_eq!(settle.failure.unwrap().reason.as_deref(), Some(reason));
     }
     worker.abort();
-}
-
-#[tokio::test]
-async fn worker_ends_at_a_broker_without_steps() {
-    let [broker] = brokers().await;
-    let accepting = async {
-        let mut session = broker.accept_without_handshake().await;
-        session.hello().await;
-        session.send(BrokerFrame::Welcome(Welcome { steps: false, ..broker.welcome() })).await;
-        session
-    };
-    let (client, mut session) =
-        tokio::join!(client_builder().connect([broker.socket().to_string()]), accepting);
-    let client = client.unwrap();
-    let (consumer, handle) = consuming(&mut session, client.consumer("orders")).await;
-    session.deliver(handle, 1, 100, &["a"]).await;
-    let worker = tokio::spawn(consumer.worker().run_steps(async |_| Ok(invoice())));
-    let requeue = session.settle().await;
-    assert_eq!(requeue.settlement, Settlement::Return);
-    session.settled(handle, requeue.number).await;
-    session.detach().await;
-    let error = soon("the end", worker).await.unwrap().unwrap_err();
-    assert!(matches!(error, ConsumeError::Refused { code: ErrorCode::UnsupportedVersion, .. }));
-    assert!(error.to_string().contains("finalize-upgrade"), "{error}");
 }

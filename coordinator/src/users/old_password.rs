@@ -28,16 +28,6 @@ impl UserChange {
         };
         Ok(UserChange::RotatePassword { keys, until_ms: now_ms.saturating_add(keep_ms) })
     }
-
-    /// Whether the change stores an old password, which needs a finalized upgrade.
-    #[must_use]
-    pub fn keeps_old_password(&self) -> bool {
-        matches!(
-            self,
-            UserChange::RotatePassword { .. }
-                | UserChange::Put(AccountUpdate { old_password: Some(_), .. })
-        )
-    }
 }
 
 /// Refuses new keys that could not be checked together with the user's current ones.
@@ -136,7 +126,6 @@ mod tests {
         update.old_password = old("one", 100);
         for (now_ms, expected) in [(99, old("one", 100)), (100, None)] {
             let change = UserChange::of_update(update.clone(), now_ms).unwrap();
-            assert_eq!(change.keeps_old_password(), expected.is_some());
             let Ok(Some(Write::Create { bytes, .. })) = change.step(&ann(), None) else {
                 panic!("the user is not created")
             };

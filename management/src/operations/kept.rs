@@ -57,8 +57,6 @@ pub fn explicit_redrive(queue: &QueueName) -> String {
 #[derive(Debug, Default)]
 pub(super) struct RedriveFacts {
     is_plain_redrive_enough: bool,
-    /// `None` if unknown, for example to a user without the monitoring tag.
-    is_finalized: Option<bool>,
 }
 
 impl RedriveFacts {
@@ -66,12 +64,8 @@ impl RedriveFacts {
         let Some(kept) = queue.activity.and_then(|activity| activity.kept) else {
             return RedriveFacts::default();
         };
-        let (given_up, is_finalized) =
-            tokio::join!(are_given_up(client, &queue.summary.name, kept), is_finalized(client));
-        RedriveFacts {
-            is_plain_redrive_enough: matches!(given_up, Ok(false)),
-            is_finalized: is_finalized.ok(),
-        }
+        let given_up = are_given_up(client, &queue.summary.name, kept).await;
+        RedriveFacts { is_plain_redrive_enough: matches!(given_up, Ok(false)) }
     }
 
     fn advice(&self, queue: &QueueName) -> String {
@@ -79,26 +73,11 @@ impl RedriveFacts {
             true => format!("bellwether queue redrive {}", quote_for_shell(queue.as_str())),
             false => explicit_redrive(queue),
         };
-        let condition = match self.is_finalized {
-            Some(true) => "",
-            Some(false) => {
-                "Upgrade all brokers and run `bellwether cluster finalize-upgrade`. Then "
-            }
-            None => "Unless an upgrade has yet to be finalized, ",
-        };
         format!(
-            "{condition}`{command}` returns the kept messages to the queue. Otherwise the queue \
+            "`{command}` returns the kept messages to the queue. Otherwise the queue \
              drops them after seven days, or earlier if it runs out of room."
         )
     }
-}
-
-/// An upgrade awaits finalizing only once all brokers have the same version.
-async fn is_finalized(client: &Client) -> Result<bool, QueryError> {
-    let (conditions, status) =
-        tokio::try_join!(client.broker_conditions(None, 1), client.cluster_status())?;
-    let is_mixed = status.brokers.windows(2).any(|pair| pair[0].version != pair[1].version);
-    Ok(!conditions.awaits_finalizing && !is_mixed)
 }
 
 /// Adds a queue's kept messages to its diagnosis. They do not change its verdict.

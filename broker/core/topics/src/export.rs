@@ -25,12 +25,6 @@ pub fn begin(machine: &Machine) -> BytesMut {
     }
     let mut out = BytesMut::from(&[FRAMED][..]);
     put_frame(&mut out, &snapshot);
-    // Versions 2 and 3 differ only in the quota, and an import follows its target's rules. The lower
-    // number lets a cluster restore the export before its upgrade is finalized.
-    let version = &mut out[size_of_val(&FRAMED) + LENGTH_BYTES];
-    if *version == Rules::V3.snapshot_version() {
-        *version = Rules::V2.snapshot_version();
-    }
     out
 }
 

@@ -56,12 +56,6 @@ pub fn admit(
         copy_id: None,
         is_stopped: parameter.is_stopped,
     };
-    if terms.is_stopped {
-        catalog.require_finalized("a stopped link").map_err(|mut error| {
-            error.message.push_str(", or restore with --without-links");
-            error
-        })?;
-    }
     let link = match parameter.component {
         Component::Shovel => shovel::parse(host, name, &value, terms).map(Some),
         Component::Upstream => {

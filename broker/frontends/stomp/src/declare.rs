@@ -56,8 +56,7 @@ pub(super) fn plan(
         }
     };
     let is_kept = options.durable == Some(true) && options.exclusive != Some(true);
-    // A broker of 0.1.8 would refuse to resume the subscription with such a queue.
-    if is_kept && client.service.catalog.is_finalized() {
+    if is_kept {
         durable::add_default_expiry(&mut options);
     } else {
         options.auto_delete.get_or_insert(true);

@@ -31,33 +31,26 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The result of a hub's last round of questions or pings. Concurrent subscriptions share a round.
+/// The result of a hub's last round of questions. Concurrent subscriptions share a round.
 #[derive(Default)]
 pub(super) struct Propagation {
     /// The nodes that answered have applied the records below this offset.
     offset: u64,
     /// The questions that the round has left open. Rounds skip a node until its question has ended.
     questions: BTreeMap<NodeId, JoinHandle<()>>,
-    /// The same for pings.
-    pings: BTreeMap<NodeId, u64>,
 }
 
 /// Waits until the other brokers have applied what this one has. A broker that lacks a subscription
 /// would return a mandatory message for it (G20).
-pub(super) async fn propagate(hub: &Arc<Hub>) -> Result<(), ErrorBody> {
+pub(super) async fn propagate(hub: &Arc<Hub>) {
     let needed = hub.machine().offset();
     let mut last = hub.propagation.lock().await;
     if last.offset >= needed {
-        return Ok(());
+        return;
     }
     let offset = hub.machine().offset();
-    if hub.service.catalog.is_finalized() {
-        ask_nodes(hub, offset, &mut last.questions).await;
-    } else {
-        last.pings = ping_nodes(hub, &last.pings).await?;
-    }
+    ask_nodes(hub, offset, &mut last.questions).await;
     last.offset = offset;
-    Ok(())
 }
 
 /// Waits until no broker can skip a message for a subscription below `offset`. Unlike
@@ -137,40 +130,6 @@ async fn ask(hub: Arc<Hub>, peer: BrokerIncarnation, offset: u64) {
     if timeout(QUESTION_TIMEOUT, answer).await == Ok(true) {
         hub.skipping.note_applied(peer.broker, offset);
     }
-}
-
-/// Asks through the log, as brokers of 0.1.8 need. Returns the last ping to each node.
-async fn ping_nodes(
-    hub: &Hub,
-    earlier: &BTreeMap<NodeId, u64>,
-) -> Result<BTreeMap<NodeId, u64>, ErrorBody> {
-    let mut pings = BTreeMap::new();
-    let nodes = hub.machine().other_nodes();
-    let mut awaited = Vec::new();
-    let mut commits = Vec::new();
-    for (node, broker) in nodes {
-        if !is_connected(hub, broker) {
-            continue;
-        }
-        if let Some(&earlier_ping) = earlier.get(&node)
-            && !hub.machine().has_answered(node, earlier_ping)
-        {
-            pings.insert(node, earlier_ping);
-            continue;
-        }
-        let commit = hub.commands.ask(&Command::Ping(node));
-        pings.insert(node, commit.number()?);
-        awaited.push((node, broker));
-        commits.push(commit);
-    }
-    for commit in commits {
-        commit.await?;
-    }
-    let is_done = |(node, broker): &(NodeId, BrokerId)| {
-        !is_connected(hub, *broker) || hub.machine().has_answered(*node, pings[node])
-    };
-    wait_until(PROPAGATION_TIMEOUT, || awaited.iter().all(is_done)).await;
-    Ok(pings)
 }
 
 /// The node at which the client is connected with a will, if it is on another, reachable broker.

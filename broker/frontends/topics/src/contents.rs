@@ -140,8 +140,7 @@ pub(super) async fn is_trimmed(hub: &Hub, offset: u64) -> Result<bool, ErrorBody
 async fn records(hub: &Hub, first: u64, end: u64) -> Result<Vec<Record>, ErrorBody> {
     let range = OffsetRange::new(Offset(first), Offset(end));
     loop {
-        let browsed =
-            hub.service.relay.browse(&hub.host, hub.queue, range).await.map_err(unreadable)?;
+        let browsed = hub.service.relay.browse(&hub.host, hub.queue, range).await?;
         let is_current = is_current(hub, &browsed) && browsed.high_watermark >= range.end;
         // After an unclean election, these offsets may name other clients' messages (G20).
         if hub.is_outdated() || hub.commands.is_closed() {
@@ -151,16 +150,6 @@ async fn records(hub: &Hub, first: u64, end: u64) -> Result<Vec<Record>, ErrorBo
             return Ok(browsed.runs.into_iter().flat_map(Record::of).collect());
         }
         tokio::time::sleep(super::RETRY_INTERVAL).await;
-    }
-}
-
-/// The previous release's `backup` takes `MalformedFrame` for a broker without a topic log, and would
-/// save nothing.
-fn unreadable(error: ErrorBody) -> ErrorBody {
-    if error.code == ErrorCode::MalformedFrame {
-        ErrorBody { code: ErrorCode::Stale, ..error }
-    } else {
-        error
     }
 }
 

@@ -114,14 +114,14 @@ fn due_commands(hub: &Hub) -> Vec<Command> {
     commands
 }
 
-/// The previous release cannot read a log after the command for the fourth rules.
+/// The commands that bring a log to the newest rules. Every log begins with the first.
 fn due_rules(hub: &Hub) -> Vec<Command> {
     let rules = hub.machine().rules();
     let mut commands = Vec::new();
     if rules < Rules::V3 {
         commands.push(Command::UseRules3);
     }
-    if rules < Rules::V4 && hub.service.catalog.is_finalized() {
+    if rules < Rules::V4 {
         commands.push(Command::UseRules4);
     }
     commands

@@ -220,7 +220,7 @@ impl Session {
         let mut round = tokio::spawn(async move { barriers::propagate(&hub).await });
         loop {
             match timeout(PAUSE_MAX, &mut round).await {
-                Ok(result) => return result.map_err(|_| unavailable())?,
+                Ok(result) => return result.map_err(|_| unavailable()),
                 Err(_) if self.mailbox.inbox.lock().waiting() > 0 => return Ok(()),
                 Err(_) => {}
             }

@@ -7,8 +7,6 @@
 //!   may skip until [`LEASE`] after it *submitted* the announcement.
 //! - A later subscription is acknowledged only once that broker has applied it, or [`LEASE_HONOURED`]
 //!   after the subscriber's broker *applied* the announcement.
-//!
-//! Brokers of 0.1.8 do not wait, so nothing is skipped until the upgrade is finalized.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,8 +76,7 @@ fn is_unwanted(hub: &Hub, content: &Content) -> bool {
 
 async fn renew(hub: Arc<Hub>) {
     let submitted_at = Instant::now();
-    let is_announced = hub.service.catalog.is_finalized()
-        && hub.commands.ask(&Command::Ping(hub.node)).await.is_ok();
+    let is_announced = hub.commands.ask(&Command::Ping(hub.node)).await.is_ok();
     hub.skipping.own.lock().end_renewal(is_announced.then_some(submitted_at));
 }
 

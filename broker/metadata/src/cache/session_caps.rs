@@ -1,7 +1,6 @@
 //! Session caps on a publisher's broker. Under an operator's `reject-publish`, it asks the topic
 //! log's leader to refuse the messages that meet a full MQTT session (guarantee G20).
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bellwether_protocol::deduplication::Sender;
@@ -16,13 +15,7 @@ use super::topic_logs::TopicSubscribers;
 
 /// The messages of a batch that full sessions have refused. All its attempts share this value.
 #[derive(Clone, Default)]
-pub struct DroppedPositions(Arc<Attempts>);
-
-#[derive(Default)]
-struct Attempts {
-    was_sent: AtomicBool,
-    positions: OnceLock<Vec<u64>>,
-}
+pub struct DroppedPositions(Arc<OnceLock<Vec<u64>>>);
 
 /// Takes the report of refused messages, which precedes the outcome of a publish.
 struct Reported {
@@ -41,12 +34,12 @@ impl DroppedPositions {
     /// Their ascending indexes. They are set before the outcome, unless no broker can tell.
     #[must_use]
     pub fn get(&self) -> Option<&[u64]> {
-        self.0.positions.get().map(Vec::as_slice)
+        self.0.get().map(Vec::as_slice)
     }
 
     /// Keeps the first report, because every attempt concerns the same stored messages.
     pub fn report(&self, positions: Vec<u64>) {
-        self.0.positions.get_or_init(|| positions);
+        self.0.get_or_init(|| positions);
     }
 }
 
@@ -58,23 +51,15 @@ impl Catalog {
         dropped: Option<&DroppedPositions>,
     ) {
         let is_for_subscribers = is_topic_log_id(publish.queue) && !publish.exchange.is_default();
-        if !is_for_subscribers {
+        let has_cap = || self.operator_cap(publish.queue).is_some_and(|cap| cap.rejects);
+        if !is_for_subscribers || !has_cap() {
             return;
         }
         let dropped = dropped.cloned().unwrap_or_default();
-        let is_resend = dropped.0.was_sent.swap(true, Ordering::Relaxed) || publish.resent;
-        if !self.operator_cap(publish.queue).is_some_and(|cap| cap.rejects) {
-            return;
-        }
         let end = publish.first.0.saturating_add(publish.messages.count().into());
         let publisher = Arc::clone(&publish.origin);
         publish.origin = Arc::new(Reported { sent: publish.first.0..end, dropped, publisher });
-        if self.is_finalized() {
-            publish.sender = Some(Sender::refusable(publish.sender.take()));
-        } else {
-            // The leader may be of release 0.1.8, which decides nothing.
-            self.check_after_commit(publish, is_resend);
-        }
+        publish.sender = Some(Sender::refusable(publish.sender.take()));
     }
 
     fn subscribers(&self) -> Option<Arc<dyn TopicSubscribers>> {

@@ -32,8 +32,7 @@ impl Declarations {
     /// Sets all policies and operator policies of the batch or none, or stages them.
     ///
     /// # Errors
-    /// A policy is invalid, a limit is reached, staging needs a finalized upgrade, or the
-    /// coordinator is unreachable.
+    /// A policy is invalid, a limit is reached, or the coordinator is unreachable.
     pub async fn put_policies(
         &self,
         host: &VirtualHost,
@@ -42,9 +41,6 @@ impl Declarations {
     ) -> Result<PutOutcome, ErrorBody> {
         let batch = Batch::checked(batch)?;
         let is_staging = batch.staged_for.is_some();
-        if is_staging {
-            self.catalog.require_finalized("staging policies")?;
-        }
         let at_start = self.host_at_start(host);
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         if !dry_run {
@@ -154,7 +150,6 @@ fn with_staged(
 
 #[cfg(test)]
 mod tests {
-    use bellwether_coordinator::records::{FORMAT, FORMAT_PREVIOUS};
     use bellwether_protocol::client::{Policy, PolicyOptions};
     use serde_json::json;
 
@@ -203,8 +198,6 @@ mod tests {
     #[tokio::test]
     async fn a_staged_queue_has_its_coming_ttl_and_no_length_limit_until_the_batch_is_set() {
         let broker = TestBroker::new().await;
-        broker.set_format(FORMAT).await;
-        broker.catalog.catch_up(Instant::now() + TEST_TIMEOUT).await.unwrap();
         broker.declare("old").await;
         put(&broker, &batch(1, 2)).await.unwrap();
         let mut staged = batch(50, 40);
@@ -219,16 +212,5 @@ mod tests {
         for name in ["old", "new"] {
             assert_eq!(limits(&broker, name), (Some(40), Some(TTL_MS + 50)));
         }
-    }
-
-    #[tokio::test]
-    async fn only_staging_needs_a_finalized_upgrade() {
-        let broker = TestBroker::new().await;
-        broker.set_format(FORMAT_PREVIOUS).await;
-        broker.catalog.catch_up(Instant::now() + TEST_TIMEOUT).await.unwrap();
-        let mut staged = batch(5, 7);
-        staged.staged_for = Some(vec![queue("new")]);
-        assert_eq!(put(&broker, &staged).await, Err(ErrorCode::NotAllowed));
-        assert_eq!(put(&broker, &batch(5, 7)).await, Ok(PutOutcome::Updated));
     }
 }

@@ -98,8 +98,7 @@ impl Declarations {
     /// Changes a queue's options, and returns once this broker has loaded the change.
     ///
     /// # Errors
-    /// The upgrade is not finalized, the queue is missing or cannot have the values, or the
-    /// coordinator is unreachable.
+    /// The queue is missing or cannot have the values, or the coordinator is unreachable.
     pub async fn update_queue(
         &self,
         host: &VirtualHost,
@@ -108,7 +107,6 @@ impl Declarations {
     ) -> Result<(), ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         self.catalog.catch_up(deadline).await?;
-        self.catalog.require_finalized("updating a queue")?;
         let Some(found) = self.catalog.find_queue(host, name) else {
             let text = format!("queue {name} does not exist; declare it first");
             return Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text));

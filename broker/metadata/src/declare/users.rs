@@ -125,9 +125,6 @@ impl Declarations {
 
     fn check_user_change(&self, change: &UserChange) -> Result<(), ErrorBody> {
         change.check().map_err(refused)?;
-        if change.keeps_old_password() {
-            self.catalog.require_finalized("keeping an old password")?;
-        }
         if change.scram_keys().is_some_and(|keys| !keys.has_default_parameters()) {
             let text = format!(
                 "a user's key must be derived with {ITERATIONS} iterations and a salt of \

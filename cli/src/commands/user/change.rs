@@ -156,10 +156,7 @@ impl Change {
             },
             Change::Password(password) => client.set_password(name, &password).await?,
             Change::Rotate(password, keep_old) => {
-                match client.rotate_password(name, &password, keep_old.0).await {
-                    Err(ManageError::Unsupported { .. }) => return Err(needs_finalizing()),
-                    rotated => rotated?,
-                }
+                client.rotate_password(name, &password, keep_old.0).await?;
             }
             Change::Tags(tags, force) => match built_in_tags(&tags) {
                 Some(tags) => client.set_tags(name, tags, force).await?,
@@ -175,14 +172,6 @@ impl Change {
         }
         Ok(())
     }
-}
-
-/// The refusal of `--keep-old` where no broker of this release can word it.
-pub fn needs_finalizing() -> Failure {
-    Failure::not_done(
-        "keeping an old password needs a finalized upgrade: upgrade all brokers, and run \
-         `bellwether cluster finalize-upgrade`",
-    )
 }
 
 pub fn set_tags(name: &UserName, tags: Vec<String>, force: bool) -> AccountUpdate {

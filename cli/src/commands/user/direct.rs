@@ -7,13 +7,12 @@ use std::time::{Duration, SystemTime};
 use bellwether_client::admin::{Account, Password, UserName};
 use bellwether_coordinator::coordinator::{ConnectError, Connector as _, Coordinator, ReadError};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{ClusterRecord, FORMAT};
 use bellwether_coordinator::users::{ApplyError, UserChange, UserError, UserRecord, apply};
 use bellwether_coordinator::zookeeper::{ZooKeeperConfig, ZooKeeperConnector};
 use bellwether_protocol::scram::Credentials;
 
 use super::UserArgs;
-use super::change::{Change, needs_finalizing, set_loopback_only, set_tags};
+use super::change::{Change, set_loopback_only, set_tags};
 use crate::outcome::Failure;
 use crate::serve::coordination::{Auth, with_auth_and_tls};
 
@@ -89,11 +88,6 @@ async fn rotation(
     keep_old: Duration,
 ) -> Result<UserChange, Failure> {
     session.sync().await.map_err(Failure::not_done)?;
-    if let Some(cluster) = session.read(&paths::cluster()).await.map_err(Failure::not_done)?
-        && ClusterRecord::parse(&cluster.bytes).map_err(Failure::not_done)?.format < FORMAT
-    {
-        return Err(needs_finalizing());
-    }
     let document = session.read(&paths::user(name)).await.map_err(Failure::not_done)?;
     let document =
         document.ok_or_else(|| Failure::not_done(UserError::NoSuchUser(name.clone())))?;

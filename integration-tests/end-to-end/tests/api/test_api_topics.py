@@ -63,7 +63,7 @@ class TopicPermissions(ClusterTest):
     def test_a_backup_restores_them(self):
         path, file = self.restrict("cat"), self.cluster.path / "backup.json"
         self.cluster.cli("backup", str(file), "--users")
-        self.assertEqual(json.loads(file.read_text())["format"], 13)
+        self.assertEqual(json.loads(file.read_text())["format"], 14)
         other = Cluster(1)
         self.addCleanup(other.close)
         other.cli("restore", str(file), "--users")

@@ -66,7 +66,7 @@ class ScheduledBackups(ScheduleTest):
         definitions, data = target.path / "definitions.json", target.path / "messages.backup"
         self.cluster.cli("backup", str(definitions))
         self.cluster.cli("backup", "--data", str(data), *(f"--queue={name}" for name in queues))
-        self.assertEqual(json.loads(definitions.read_text())["format"], 13)
+        self.assertEqual(json.loads(definitions.read_text())["format"], 14)
         self.assertEqual(data.read_bytes()[:12], b"BELLDATA\0\0\0\3")
         # The second run must find the restored objects equal to those in the file.
         for _ in range(2):

@@ -151,7 +151,7 @@ class Management(LimitsTest):
         self.expect(201, self.http.put("/api/operator-policies/saved/cap", CAP))
         backup = self.cluster.path / "backup.json"
         self.cluster.cli("backup", str(backup), "--users", "--vhost=saved")
-        self.assertEqual(json.loads(backup.read_text())["format"], 13)
+        self.assertEqual(json.loads(backup.read_text())["format"], 14)
         export = self.cluster.path / "export.json"
         export.write_bytes(self.http.get("/api/definitions").body)
 

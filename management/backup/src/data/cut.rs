@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bellwether_client::admin::Offset;
 use bellwether_client::backup::QueueBackup;
-use bellwether_client::{Client, ErrorCode, QueryError, QueueSummary};
+use bellwether_client::{Client, QueryError, QueueSummary};
 use bellwether_protocol::client::{KeyPosition, QueueOutline};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::names::QueueKind;
@@ -70,11 +70,6 @@ impl<'a> Cut<'a> {
         self.record(results, unreadable).await
     }
 
-    /// Whether every queue's leader can keep a cut, which needs a finalized cluster.
-    pub fn is_supported(&self) -> bool {
-        !self.queues.values().any(|part| part.as_ref().is_err_and(is_unsupported))
-    }
-
     /// Ends the cut in `queues`, in all of which it must have begun.
     pub async fn end(
         &mut self,
@@ -91,7 +86,7 @@ impl<'a> Cut<'a> {
         self.record(results, unreadable).await
     }
 
-    /// Takes a queue's part for its turn.
+    /// Takes a queue's part for its turn. A queue that was unreadable at the beginning has none.
     pub fn take(&mut self, queue: &QueueSummary) -> Option<Result<QueueCut, QueryError>> {
         self.queues.remove(&queue.id)
     }
@@ -118,7 +113,6 @@ impl<'a> Cut<'a> {
         for (queue, part) in results {
             match &part {
                 Ok(_) | Err(QueryError::NoSuchQueue { .. } | QueryError::QueueStopped { .. }) => {}
-                Err(error) if is_unsupported(error) => {}
                 Err(error) if is_silence(error) => silent.push(queue.name.clone()),
                 Err(error) => {
                     return Err(Failure::NotDone(format!("queue {}: {error}", queue.name)));
@@ -169,12 +163,4 @@ async fn end_in(
     let at_end = QueueBackup::new(client, queue).end_cut(part.holder).await?;
     let outline = QueueOutline { cursors: part.outline.cursors, ..at_end };
     Ok(QueueCut { outline, ..part })
-}
-
-/// A broker that is not upgraded yet cannot decode the request.
-fn is_unsupported(error: &QueryError) -> bool {
-    matches!(
-        error,
-        QueryError::Refused { code: ErrorCode::UnsupportedVersion | ErrorCode::MalformedFrame, .. }
-    )
 }

@@ -1,5 +1,5 @@
 //! Saves a paused queue with its state: first the messages in transfer, then all others up to the
-//! end of the cut. Without a cut, that is the end that the queue had when its turn began.
+//! end of the cut.
 
 use bellwether_client::admin::Offset;
 use bellwether_client::backup::QueueBackup;
@@ -20,14 +20,14 @@ use crate::{Failure, Meter};
 pub async fn save(
     client: &Client,
     summary: &QueueSummary,
-    cut: Option<QueueCut>,
+    cut: QueueCut,
     link_cursors: &LinkCursors,
     part: &mut BackupWriter,
     meter: &mut dyn Meter,
 ) -> Result<Turn, Failure> {
     let QueueSummary { name, id, .. } = summary;
     let mut queue = QueueBackup::new(client, summary);
-    let holder = cut.as_ref().map(|cut| cut.holder);
+    let holder = cut.holder;
     let (keys, mut outline) = match keys_and_outline(&mut queue, cut).await {
         Ok(found) => found,
         Err(error) => return part.leave_out(name, &error),
@@ -64,12 +64,8 @@ pub async fn save(
 /// No key is newer than the outline's end. Such a key would drop the resend of a lost message.
 async fn keys_and_outline(
     queue: &mut QueueBackup,
-    cut: Option<QueueCut>,
+    cut: QueueCut,
 ) -> Result<(Vec<Bytes>, QueueOutline), QueryError> {
-    let Some(cut) = cut else {
-        let keys = queue.export_keys().await?;
-        return Ok((keys, queue.outline().await?));
-    };
     let mut keys = cut.keys;
     if let Some(from) = cut.unread_keys {
         keys.extend(queue.export_keys_from(from).await?);
@@ -81,11 +77,11 @@ async fn keys_and_outline(
 async fn read_page(
     queue: &mut QueueBackup,
     in_transfer: bool,
-    cut_holder: Option<u64>,
+    cut_holder: u64,
     within: OffsetRange,
 ) -> Result<SavedPage, QueryError> {
-    match cut_holder {
-        Some(holder) if !in_transfer => queue.export_cut(holder, within).await,
-        Some(_) | None => queue.export(in_transfer, within).await,
+    match in_transfer {
+        true => queue.export(in_transfer, within).await,
+        false => queue.export_cut(cut_holder, within).await,
     }
 }

@@ -31,10 +31,6 @@ const ATTEMPTS_MAX: usize = 10;
 /// How long a backup that has failed or was interrupted tries to end its pauses.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-const NOT_ONE_CUT: &str = "the backup is not one consistent cut, so it can lack a message that an \
-    application moved between queues meanwhile; upgrade all brokers, then run \
-    `bellwether cluster finalize-upgrade`";
-
 /// What a backup has written. Without any `kept` queue, it has left no file.
 #[derive(Default)]
 pub struct Saved {
@@ -179,35 +175,26 @@ async fn write(
     probe(client, &queues, &mut unreadable, &mut link_cursors).await?;
     queues = pause_all(client, selection, queues, &pauses.transfers, &mut unreadable).await?;
     let mut cut = take_cut(client, selection, &mut queues, pauses, &mut unreadable).await?;
-    if cut.is_none() {
-        saved.warnings.push(NOT_ONE_CUT.to_owned());
-    }
     if let Some(early) = early {
         saved.warnings.extend(early.check(&queues, &unreadable).await?);
     }
     saved.warnings.iter().for_each(|warning| console.warning(warning));
     let mut meter = console.meter("read", None);
     for queue in queues {
-        let turn = if unreadable.contains(&queue.name) {
-            Turn::Stopped
-        } else {
-            match cut.as_mut().and_then(|cut| cut.take(&queue)).transpose() {
-                Err(error) => part.leave_out(&queue.name, &error)?,
-                Ok(of_cut) if exchange_of_delay_queue(queue.name.as_str()).is_some() => {
-                    save_exchange(client, &queue, of_cut, &pauses.routing, &mut part, &mut *meter)
-                        .await?
-                }
-                Ok(of_cut) => {
-                    export::save(client, &queue, of_cut, &link_cursors, &mut part, &mut *meter)
-                        .await?
-                }
+        let turn = match cut.take(&queue).filter(|_| !unreadable.contains(&queue.name)) {
+            None => Turn::Stopped,
+            Some(Err(error)) => part.leave_out(&queue.name, &error)?,
+            Some(Ok(of_cut)) if exchange_of_delay_queue(queue.name.as_str()).is_some() => {
+                save_exchange(client, &queue, of_cut, &pauses.routing, &mut part, &mut *meter)
+                    .await?
+            }
+            Some(Ok(of_cut)) => {
+                export::save(client, &queue, of_cut, &link_cursors, &mut part, &mut *meter).await?
             }
         };
         match turn {
             Turn::Saved(end) => {
-                if let Some(cut) = &mut cut {
-                    cut.release(&queue);
-                }
+                cut.release(&queue);
                 saved.kept.push((queue.name, end));
             }
             Turn::CutLost(why) => return Ok(Attempt::CutLost(why)),
@@ -245,14 +232,14 @@ async fn write(
 }
 
 /// Takes the cut of the paused `queues`, and adds any new queue that an application may have moved
-/// messages to before the cut began. `None` if the cluster's upgrade is not finalized.
+/// messages to before the cut began.
 async fn take_cut<'a>(
     client: &'a Client,
     selection: &Selection,
     queues: &mut Vec<QueueSummary>,
     pauses: &'a BackupPauses,
     unreadable: &mut Unreadable,
-) -> Result<Option<Cut<'a>>, Failure> {
+) -> Result<Cut<'a>, Failure> {
     let mut cut = Cut::new(client, &pauses.cut);
     let mut begun = HashSet::new();
     for round in 0..=RELISTINGS_MAX {
@@ -271,22 +258,17 @@ async fn take_cut<'a>(
         }
         cut.begin(&new, unreadable).await?;
         pauses.forget(|name| unreadable.contains(name)).await;
-        if !cut.is_supported() {
-            unreadable.add(client, pauses.cut.end().await?).await?;
-            pauses.cut.forget(|_| true).await;
-            return Ok(None);
-        }
     }
     cut.end(queues, unreadable).await?;
     pauses.forget(|name| unreadable.contains(name)).await;
-    Ok(Some(cut))
+    Ok(cut)
 }
 
 /// Saves an exchange's queue. A message that was routed between two of its pages would be in neither.
 async fn save_exchange(
     client: &Client,
     queue: &QueueSummary,
-    cut: Option<QueueCut>,
+    cut: QueueCut,
     routing: &Pauses,
     part: &mut BackupWriter,
     meter: &mut dyn Meter,

@@ -25,16 +25,8 @@ use crate::Failure;
 use crate::data;
 use crate::users::Users;
 
-/// The format of a backup without stopped links and old passwords. Each format only adds keys: see
-/// docs/reference/formats.md.
-pub const FORMAT: u32 = 13;
-/// Adds stopped links, which the previous release would start.
-pub const FORMAT_WITH_STOPPED_LINKS: u32 = 14;
-/// The same format adds the old passwords of users.
-pub const FORMAT_WITH_OLD_PASSWORDS: u32 = 14;
-/// The same format adds the earlier values of updated queues.
-pub const FORMAT_WITH_UPDATES: u32 = 14;
-const FORMAT_NEWEST: u32 = FORMAT_WITH_STOPPED_LINKS;
+/// The format that this version writes. Each format only adds keys: see docs/reference/formats.md.
+pub const FORMAT: u32 = 14;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
 /// in `syntax.rs`.
@@ -364,10 +356,10 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
         false => format!("not valid JSON: {error}"),
     };
     let Versioned { format } = serde_json::from_str(text).map_err(unreadable)?;
-    if format > FORMAT_NEWEST {
+    if format > FORMAT {
         return Err(format!(
             "the file has format {format}, but this version of Bellwether supports formats up to \
-             {FORMAT_NEWEST}: restore it with a newer version"
+             {FORMAT}: restore it with a newer version"
         ));
     }
     syntax::check_keys(text)?;

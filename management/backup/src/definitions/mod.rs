@@ -28,9 +28,7 @@ use bellwether_client::Client;
 
 use crate::{Console, Failure, users};
 use amqp::AmqpJson;
-use document::{
-    BindingJson, Exchange, FORMAT, FORMAT_WITH_OLD_PASSWORDS, FORMAT_WITH_STOPPED_LINKS, Options,
-};
+use document::{BindingJson, Exchange, FORMAT, Options};
 pub use document::{Definitions, parse};
 pub use parameters::ParameterJson;
 use placements::{PlacementJson, Placements};
@@ -63,9 +61,6 @@ pub async fn save(
     if let Some(parameters) = earlier {
         found.parameters = parameters;
     }
-    if found.parameters.iter().any(|link| link.stopped) {
-        found.format = FORMAT_WITH_STOPPED_LINKS;
-    }
     if found.parameters.iter().any(ParameterJson::has_remote_end) {
         found.cluster = Some(client.cluster_id().await?.to_string());
     }
@@ -77,15 +72,11 @@ pub async fn save(
     for (name, values) in bellwether_definitions::updates::read(client).await? {
         if found.queues.contains_key(name.as_str()) {
             found.earlier_values.insert(name.to_string(), values);
-            found.format = document::FORMAT_WITH_UPDATES;
         }
     }
 
     if with_users {
         found.users = Some(users::to_json(&users::read(client).await?)?);
-    }
-    if found.users.as_ref().is_some_and(users::has_old_password) {
-        found.format = FORMAT_WITH_OLD_PASSWORDS;
     }
     let mut text = serde_json::to_vec_pretty(&found).map_err(Failure::not_done)?;
     text.push(b'\n');

@@ -40,11 +40,6 @@ pub fn to_json(users: &BTreeMap<UserName, UserRecord>) -> Result<Users, Failure>
     users.iter().map(one).collect::<Result<_, serde_json::Error>>().map_err(Failure::not_done)
 }
 
-/// Whether a user has an old password, which the previous release cannot restore.
-pub fn has_old_password(users: &Users) -> bool {
-    users.values().any(|user| user.get("old_password").is_some())
-}
-
 /// Plans an action for each user that is missing or differs from the backup.
 ///
 /// # Errors

@@ -101,7 +101,6 @@ fn keys_derived_from_an_imported_hash_make_no_difference_but_the_loopback_flag_d
 fn an_old_password_is_saved_and_restored_but_not_given_back_to_a_user_that_lost_it() {
     let file = include_bytes!("../../fixtures/definitions-format-14-old-password.json");
     let saved = crate::definitions::parse(file).unwrap().users.unwrap();
-    assert!(has_old_password(&saved));
     let actions = plan(&saved, &BTreeMap::new()).unwrap();
     let [UserAction::Create(name, record)] = &actions[..] else { panic!("{actions:?}") };
     assert!(record.old_password.is_some());

@@ -7,7 +7,6 @@ use bellwether_client::admin::{
 };
 use bellwether_client::{Client, QueueName};
 
-use super::loss::now_ms;
 use super::{Additions, DeclaredQueue, DropLimits, Loss, QueueChange, Rule, Situation, with_rule};
 use crate::report::{Kind, Note, Object};
 use crate::steps::{Operation, Step};
@@ -18,7 +17,7 @@ use crate::{Error, Invalid, parameter};
 pub struct PolicySteps {
     pub before_topology: Vec<Step>,
     pub after_bindings: Vec<Step>,
-    /// What the cluster cannot guarantee, such as before an upgrade is finalized.
+    /// What the cluster cannot guarantee without staging.
     pub warnings: Vec<Note>,
     pub loss: Loss,
 }
@@ -40,29 +39,23 @@ pub async fn plan_policies(
     topology: &[&Step],
 ) -> Result<PolicySteps, Error> {
     let mut batch = PolicyBatch::default();
-    let mut singles = Vec::new();
+    let mut added = Vec::new();
     for step in steps {
         let entry = Entry::of(&step).expect("the caller passes only policy steps");
         let invalid = |error| Error::Refused(format!("{}: {error}", step.object));
-        let rule = entry.add_to(&mut batch).map_err(invalid)?;
-        singles.push((rule, step));
+        added.push(entry.add_to(&mut batch).map_err(invalid)?);
     }
     // Even an empty batch changes something if an interrupted import has left staged policies.
-    let has_batches = match client.check_put(Put::Policies(batch.clone())).await {
-        Ok(PutOutcome::Unchanged)
-        | Err(ManageError::Unsupported { .. } | ManageError::AccessRefused { .. })
-            if singles.is_empty() =>
-        {
+    match client.check_put(Put::Policies(batch.clone())).await {
+        Ok(PutOutcome::Unchanged) | Err(ManageError::AccessRefused { .. }) if added.is_empty() => {
             return Ok(PolicySteps::default());
         }
-        Ok(_) => true,
-        Err(ManageError::Unsupported { .. }) => false,
-        Err(error) => return Err(error.into()),
+        checked => checked?,
     };
     let situation =
         Situation::read(client).await.map_err(|it| Error::Unreadable(it.to_string()))?;
     let mut rules = situation.rules.clone();
-    for (rule, _) in &singles {
+    for rule in &added {
         rules = with_rule(&rules, rule);
     }
     let changes = situation.changes(&rules, true);
@@ -71,15 +64,12 @@ pub async fn plan_policies(
 
     let new_queues = Vec::from_iter(topology.iter().filter_map(|step| declared_by(step)));
     let to_stage = queues_to_stage(&new_queues, &changes, &planned.loss);
-    let needs_staging = !to_stage.is_empty() && !singles.is_empty();
+    let needs_staging = !to_stage.is_empty() && !added.is_empty();
     if needs_staging {
         planned.before_topology.extend(staging_step(client, &batch, to_stage).await?);
     }
     let is_unprotected = needs_staging && planned.before_topology.is_empty();
-    let steps = match has_batches {
-        true => vec![step_of(client, batch)],
-        false => one_at_a_time(&situation, &changes, singles)?,
-    };
+    let steps = vec![step_of(client, batch)];
     // Without staging, new queues are safest if their policies come first.
     let affects_present = changes.iter().any(|it| it.before != it.after)
         || situation.rules.iter().any(Rule::sets_alternate_exchange);
@@ -172,7 +162,7 @@ fn queues_to_stage(
     names
 }
 
-/// `None` before the upgrade is finalized, for too many queues, and for a mere policymaker.
+/// `None` for too many queues, and for a mere policymaker.
 async fn staging_step(
     client: &Client,
     batch: &PolicyBatch,
@@ -185,38 +175,6 @@ async fn staging_step(
         Err(Error::Refused(_)) => Ok(None),
         Err(error) => Err(error),
     }
-}
-
-/// For a broker of 0.1.8. An exception precedes the general policy.
-fn one_at_a_time(
-    situation: &Situation,
-    changes: &[QueueChange<'_>],
-    mut singles: Vec<(Rule, Step)>,
-) -> Result<Vec<Step>, Error> {
-    singles.sort_by(|(one, _), (other, _)| one.rank().cmp(&other.rank()));
-    let (mut rules, now_ms) = (situation.rules.clone(), now_ms());
-    for (rule, _) in &singles {
-        rules = with_rule(&rules, rule);
-        let is_harmed = |QueueChange { queue, before, after }: &&QueueChange<'_>| {
-            let between = || DropLimits::of((*queue).into(), &rules);
-            match queue.activity {
-                Some(held) if held.ready == 0 => false,
-                Some(held) => {
-                    let expected = before.excess(&held, now_ms).max(after.excess(&held, now_ms));
-                    between().excess(&held, now_ms) > expected
-                }
-                None => between().is_below(before) && between().is_below(after),
-            }
-        };
-        if let Some(harmed) = changes.iter().find(is_harmed) {
-            return Err(Error::Refused(format!(
-                "nothing was changed: this broker runs 0.1.8 and sets policies one at a time, so \
-                 queue {} would drop messages in between. Connect to an upgraded broker",
-                harmed.name()
-            )));
-        }
-    }
-    Ok(singles.into_iter().map(|(_, step)| step).collect())
 }
 
 /// Names the new queues that are for a moment under stricter limits than they will have.
@@ -234,7 +192,7 @@ fn exposure(
     }
     let text = format!(
         "until the new policies are set, the present ones can drop messages from {}. To avoid \
-         that, finalize the upgrade, or import fewer queues at once",
+         that, import as an administrator, and fewer queues at once",
         listed(&names)
     );
     let object = Object::new(Kind::VirtualHost, None, client.virtual_host());

@@ -102,7 +102,6 @@ export function openRedrive(queue, chosen) {
       const { form } = submission;
       const order = {
         reason: read(form, "reason") || null,
-        // A broker of the previous release refuses a field that it does not know.
         failure_contains: read(form, "failure_part") || undefined,
         kept: form.has("kept"),
       };

@@ -12,7 +12,7 @@ use crate::relay::state::{Event, SubscriptionState};
 
 /// The result of one pull.
 enum Pulled {
-    /// A message has arrived. A leader of 0.1.8 does not say how many are left.
+    /// A message has arrived. The answer to a pull that another has ended lacks the number left.
     Message {
         ready: Option<u64>,
     },

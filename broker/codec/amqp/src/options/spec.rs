@@ -201,7 +201,7 @@ pub const SPECS: &[Spec] = &[
     lenient(key::DEDUPLICATION_HEADER, Kind::HeaderName, Rule::Declared, Types::All),
     lenient(key::CACHE_TTL, DURATION, Rule::Declared, Types::All),
     lenient(key::CACHE_SIZE, Kind::Count(1, POSITION_MAX), Rule::Declared, Types::All),
-    // For all types, so that a policy with it covers the same queues as on release 0.1.8.
+    // For all types, so that a stored policy with it keeps the queues that it covers.
     ignored(
         "consumer-disconnected-timeout",
         "messages are requeued when the session of their consumer's broker expires",

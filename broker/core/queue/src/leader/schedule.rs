@@ -44,7 +44,7 @@ impl Queue {
     }
 
     /// The record that releases, or with `cancel` removes, the first [`CHANGED_MESSAGES_MAX`]
-    /// scheduled messages in `ranges`, and their number. `with_retries` also releases messages that
+    /// scheduled messages in `ranges`, and their number. A release includes the messages that
     /// wait for a retry. Append the record before any other call on the queue.
     ///
     /// # Errors
@@ -53,11 +53,10 @@ impl Queue {
         &mut self,
         ranges: &[OffsetRange],
         cancel: bool,
-        with_retries: bool,
     ) -> Result<Option<(Record, u64)>, ErrorBody> {
         expect_ascending(ranges)?;
         let Some(serving) = &mut self.serving else { return Ok(None) };
-        let retries = (with_retries && !cancel).then(|| serving.waiting.delayed().messages());
+        let retries = (!cancel).then(|| serving.waiting.delayed().messages());
         let first_of = |set: &OffsetSet| -> Vec<_> {
             let chosen = ranges.iter().flat_map(|range| set.runs(*range));
             first_offsets(chosen, CHANGED_MESSAGES_MAX.into()).collect()

@@ -70,11 +70,8 @@ fn release_ends_a_retry_delay_for_later_leaders_too() {
     queue.delivers();
     queue.returns("a", &[(1, 3)]);
     let checkpoint = queue.queue.checkpoint();
-    for (cancel, with_retries) in [(true, true), (false, false)] {
-        let changed = queue.queue.change_scheduled(&[range(1, 2)], cancel, with_retries);
-        assert_eq!(changed.unwrap(), None);
-    }
-    let changed = queue.queue.change_scheduled(&[range(1, 2)], false, true);
+    assert_eq!(queue.queue.change_scheduled(&[range(1, 2)], true).unwrap(), None);
+    let changed = queue.queue.change_scheduled(&[range(1, 2)], false);
     let (record, released) = changed.unwrap().unwrap();
     queue.append(record);
     assert_eq!((released, queue.counts().delayed), (1, 1));

@@ -13,7 +13,7 @@ fn listed(queue: &Fixture) -> Vec<(u64, u64)> {
 }
 
 fn change(queue: &mut Fixture, first: u64, end: u64, cancel: bool) -> u64 {
-    let changed = queue.queue.change_scheduled(&[range(first, end)], cancel, true).unwrap();
+    let changed = queue.queue.change_scheduled(&[range(first, end)], cancel).unwrap();
     changed.map_or(0, |(record, messages)| {
         queue.append(record);
         messages

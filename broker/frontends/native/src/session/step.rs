@@ -56,9 +56,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     fn check_step(&self, step: &Step) -> Result<(), ErrorBody> {
-        // A worker ends at this code, because every further step would fail alike.
-        let finalized = self.service.catalog.require_finalized("a pipeline step");
-        finalized.map_err(|error| ErrorBody { code: ErrorCode::UnsupportedVersion, ..error })?;
         let source = self.consumers.get(&step.consumer).and_then(|outlet| outlet.queue());
         let kind = source.map(QueueKind::of);
         let count: u64 = step.publishes.iter().map(|it| u64::from(it.messages.count())).sum();

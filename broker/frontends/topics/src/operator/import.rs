@@ -78,7 +78,7 @@ impl Import {
         // Also without a subscription: a restored delayed message may have to be retained.
         hub.feed.ensure(&hub.service, &hub.host).await?;
         let needed = hub.machine().offset();
-        barriers::propagate(hub).await?;
+        barriers::propagate(hub).await;
         barriers::await_skipping_brokers(hub, needed).await;
         Ok(added)
     }

@@ -52,12 +52,6 @@ impl ReplicatedLog {
         holder: u64,
     ) -> Result<(), ErrorBody> {
         check_holder(holder)?;
-        // An older leader would keep no messages, and stop an exchange's routing for this holder.
-        if !ctx.brokers.is_finalized {
-            let text = "the cluster's upgrade is not finalized; upgrade all brokers, then run \
-                        `bellwether cluster finalize-upgrade`";
-            return Err(ErrorBody::not_done(ErrorCode::UnsupportedVersion, text));
-        }
         self.begin_pause(ctx, holder)
     }
 

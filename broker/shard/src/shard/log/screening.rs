@@ -121,7 +121,7 @@ impl ReplicatedLog {
     pub fn marker(&self, ctx: &ShardContext) -> Option<Marker> {
         let marker = Marker::new(self.id, self.definition.behavior.deduplication.as_ref()?);
         // Nobody holds the messages of a stream or an exchange.
-        let tracks_holders = ctx.brokers.is_finalized && self.machine.key_window().follows_messages;
+        let tracks_holders = self.machine.key_window().follows_messages;
         Some(marker.with_recall(ctx.recalls_header_keys).with_tracking(tracks_holders))
     }
 

@@ -13,7 +13,7 @@ const SAVED: OffsetRange = OffsetRange { first: Offset(1), end: Offset(5) };
 
 impl World {
     /// A leader with the messages [`SAVED`], which [`World::fills_segments`] evicts from its cache.
-    async fn before_a_cut(is_finalized: bool, disk_warn_bytes: u64) -> World {
+    async fn before_a_cut(disk_warn_bytes: u64) -> World {
         let mut world = World::with(|config| {
             (config.dead_bytes_max, config.cache_bytes) = (0, 64 * 1024);
             config.disk_warn_bytes = disk_warn_bytes;
@@ -22,7 +22,6 @@ impl World {
         world.serves().await;
         world.publishes(SAVED.count() as usize, 1024);
         world.wait_until_applied().await;
-        Arc::make_mut(&mut world.shard.context.brokers).is_finalized = is_finalized;
         world
     }
 
@@ -52,7 +51,7 @@ impl World {
 
 #[tokio::test]
 async fn compaction_keeps_the_messages_of_a_cut_and_they_count_toward_no_limit() {
-    let mut world = World::before_a_cut(true, 0).await;
+    let mut world = World::before_a_cut(0).await;
     world.takes_a_cut().await;
     world.fills_segments().await;
     world.is_purged_and_cleaned().await;
@@ -69,7 +68,7 @@ async fn compaction_keeps_the_messages_of_a_cut_and_they_count_toward_no_limit()
 #[tokio::test]
 async fn low_disk_space_fails_a_cut_only_once_it_pins_messages() {
     let more_than_any_disk = 1 << 60;
-    let mut world = World::before_a_cut(true, more_than_any_disk).await;
+    let mut world = World::before_a_cut(more_than_any_disk).await;
     world.takes_a_cut().await;
     world.shard.poll_disk_space();
     assert_eq!(world.exports_cut().await, Ok(vec![SAVED]));
@@ -83,10 +82,8 @@ async fn low_disk_space_fails_a_cut_only_once_it_pins_messages() {
 }
 
 #[tokio::test]
-async fn cut_needs_a_finalized_upgrade_and_a_holder_of_its_own() {
-    let mut world = World::before_a_cut(false, 0).await;
-    let refused = world.backup_step(BackupStep::BeginCut(HOLDER)).await;
-    assert_eq!(refused, Err(ErrorCode::UnsupportedVersion));
+async fn cut_needs_a_holder_of_its_own() {
+    let mut world = World::before_a_cut(0).await;
     assert_eq!(world.backup_step(BackupStep::BeginCut(0)).await, Err(ErrorCode::InvalidOption));
     assert!(!world.log_mut().is_paused());
 }

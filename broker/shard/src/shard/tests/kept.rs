@@ -16,16 +16,11 @@ use bellwether_telemetry::metrics::limits::HostBytes;
 impl Served {
     /// An AMQP queue that keeps four rejected messages, at offsets 2 to 5.
     async fn with_kept() -> Served {
-        Served::with_kept_while(true).await
-    }
-
-    async fn with_kept_while(is_finalized: bool) -> Served {
         let mut queue = Served::new(|world| {
             world.amqp = Some(AmqpDeclaration::default());
             world.dead_letters.exchange = Some(ExchangeName::new("lost").unwrap());
         })
         .await;
-        Arc::make_mut(&mut queue.world.shard.context.brokers).is_finalized = is_finalized;
         let inbox = queue.attach(1, PUSH, prefetch(4));
         queue.publish(4);
         queue.commit().await;
@@ -146,26 +141,18 @@ async fn kept_messages_are_dropped_when_a_replica_lacks_disk_space() {
     assert_eq!(queue.kept_and_dropped_after(1_000).await, (0, 4));
 }
 
-/// An older replica would stop at the record, and at the checkpoint.
 #[tokio::test]
-async fn deadlines_are_logged_only_after_a_finalized_upgrade() {
-    for is_finalized in [false, true] {
-        let mut queue = Served::with_kept_while(is_finalized).await;
-        queue.commit().await;
-        let all = OffsetRange::new(Offset(2), Offset(6));
-        let expected = if is_finalized { vec![all] } else { Vec::new() };
-        assert_eq!(queue.log().machine().logged_as_kept(all), expected);
-    }
+async fn deadlines_of_kept_messages_are_logged() {
+    let mut queue = Served::with_kept().await;
+    queue.commit().await;
+    let all = OffsetRange::new(Offset(2), Offset(6));
+    assert_eq!(queue.log().machine().logged_as_kept(all), [all]);
 }
 
-/// An older replica would stop at a move of dead letters.
 #[tokio::test]
-async fn redrive_needs_a_finalized_upgrade_and_moves_to_the_queue_itself() {
+async fn redrive_moves_to_the_queue_itself() {
     let mut queue = Served::with_kept().await;
     let redrive = || BacklogRequest::RedriveKept { queue: "orders".parse().unwrap(), max: 3 };
-    Arc::make_mut(&mut queue.world.shard.context.brokers).is_finalized = false;
-    assert_eq!(ask(&mut queue.world, redrive()).await, Err(ErrorCode::UnsupportedVersion));
-    Arc::make_mut(&mut queue.world.shard.context.brokers).is_finalized = true;
     let answer = ask(&mut queue.world, redrive()).await;
     assert_eq!(answer, Ok(BacklogResponse::Changed { messages: 3 }));
     let transfer = queue.log().machine().current_transfer().unwrap();

@@ -67,7 +67,7 @@ impl PublishRules for DelayQueueRules {
     ) -> Offset {
         log.add_origin(publish, &mut enqueue);
         let is_mandatory = publish.sender.as_ref().is_some_and(|sender| sender.is_mandatory);
-        if !is_mandatory || !log.definition().behavior.keeps_failures || !ctx.brokers.is_finalized {
+        if !is_mandatory || !log.definition().behavior.keeps_failures {
             return WorkQueueRules.append(log, ctx, publish, enqueue);
         }
         while enqueue.messages.count() > NOTED_MESSAGES_MAX {

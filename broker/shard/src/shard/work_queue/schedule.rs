@@ -142,8 +142,7 @@ pub(super) fn change(
         let text = format!("a request names at most {CHANGED_MESSAGES_MAX} ranges; split it");
         Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
     } else {
-        // A replica of the previous release would keep the retry delays of a release.
-        log.machine_mut().change_scheduled(ranges, cancel, ctx.brokers.is_finalized)
+        log.machine_mut().change_scheduled(ranges, cancel)
     };
     // Even "none changed" waits for the commit, because it may rest on an uncommitted change.
     let (end, messages) = match changed {

@@ -61,7 +61,7 @@ impl KeptMessages {
         max: u64,
         reply: Reply<BacklogResponse>,
     ) {
-        if let Err(error) = self.check_redrive(log, ctx) {
+        if let Err(error) = self.check_redrive(log) {
             return send_reply(reply, Err(error));
         }
         if log.machine().kept_stats().messages() == 0 {
@@ -125,13 +125,9 @@ impl KeptMessages {
         drop_runs(log, ctx, excess);
     }
 
-    fn check_redrive(&self, log: &ReplicatedLog, ctx: &ShardContext) -> Result<(), ErrorBody> {
+    fn check_redrive(&self, log: &ReplicatedLog) -> Result<(), ErrorBody> {
         let name = log.name();
-        let (code, text) = if !ctx.brokers.is_finalized {
-            let text = "redriving kept messages needs a finalized upgrade; upgrade all brokers, \
-                        then run `bellwether cluster finalize-upgrade`";
-            (ErrorCode::UnsupportedVersion, text.to_owned())
-        } else if log.definition().behavior.is_delay_queue {
+        let (code, text) = if log.definition().behavior.is_delay_queue {
             let text = format!(
                 "the messages in {name} have no queue to return to; bind a queue to their exchange, \
                  and they arrive there by themselves"

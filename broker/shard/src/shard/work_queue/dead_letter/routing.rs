@@ -177,9 +177,7 @@ impl Routing {
             let are_steps = dead.iter().any(|(_, dead)| dead.step.is_some());
             self.note_unroutable(log, ctx, (source, are_steps), version);
         }
-        if ctx.brokers.is_finalized
-            && let Some(record) = log.machine().keep_record(letters)
-        {
+        if let Some(record) = log.machine().keep_record(letters) {
             log.append(ctx, &record);
         }
         if !runs.is_empty() {
