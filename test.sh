@@ -23,8 +23,8 @@ if ! command -v cargo >/dev/null; then
     exit 1
 fi
 
-# Release 0.1.8.
-previous_release=96005856
+# Release 0.1.9.
+previous_release=81939a52
 
 # The short tier runs every test of these crates, and the named tests of the simulator and of
 # integration-tests. --all leaves them out of its second part.

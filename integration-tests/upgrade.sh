@@ -2,7 +2,7 @@
 # A rolling upgrade from the previous release to this version, broker by broker, and back again: under load, with TLS on every port, with logins.
 # To be run before a release, from the one before. Try:
 #
-#   integration-tests/upgrade.sh --from 96005856
+#   integration-tests/upgrade.sh --from 81939a52
 #   integration-tests/upgrade.sh --binary /usr/bin/bellwether
 #
 # --from REV     builds the earlier version from this revision, once: the binary is kept in target/upgrade, by its commit

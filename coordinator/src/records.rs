@@ -25,7 +25,9 @@ pub use parameters::{
     LinkTerms, ParametersRecord, ShovelProgress, StoredParameter, has_masked_password,
 };
 pub use placement::{OperatorPlacement, REPLICAS_DEFAULT, REPLICAS_MAX, ReplicationSettings};
-pub use release::{FEATURE_LEVEL, FORMAT, FORMAT_PREVIOUS, PREVIOUS_RELEASE};
+pub use release::{
+    FEATURE_LEVEL, FEATURE_LEVEL_PREVIOUS, FORMAT, FORMAT_PREVIOUS, PREVIOUS_RELEASE,
+};
 pub use salvage_gaps::SalvageGaps;
 pub use shutdown::Shutdown;
 pub use survivor::SoleSurvivor;

@@ -23,7 +23,8 @@ pub enum HealthIssue {
     CoordinatorStateLost,
     /// The broker has run on another copy of the coordinator. An operator must let it rejoin.
     Stray,
-    /// A live broker is older than the previous release, so this broker does not register.
+    /// A live broker is older than the previous release, or runs that release before its upgrade
+    /// is finalized. This broker does not register.
     PeerTooOld,
     /// The broker cannot reach the coordinator, and its peers have gone on without it.
     LeftBehind,
@@ -88,8 +89,9 @@ HealthIssue::Importing => f.write_str("starting: the definitions are not importe
                  cluster rejoin`",
             ),
             HealthIssue::PeerTooOld => write!(f,
-                "waiting: a live broker is older than {PREVIOUS_RELEASE}; upgrade every broker to \
-                 {PREVIOUS_RELEASE} first, or stop all older brokers"
+                "waiting: a rolling upgrade works only from a finalized {PREVIOUS_RELEASE}; upgrade \
+                 every broker to {PREVIOUS_RELEASE} and run `bellwether cluster finalize-upgrade`, or \
+                 stop all older brokers"
             ),
             HealthIssue::LeftBehind => f.write_str(
                 "left behind: this broker cannot reach the coordinator, and its peers have gone on \

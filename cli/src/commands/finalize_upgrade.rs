@@ -12,7 +12,8 @@ use crate::outcome::Failure;
 pub async fn run(client: &Client, json: bool) -> Result<(), Failure> {
     let FinalizedUpgrade { previous_format, format, .. } = client.finalize_upgrade().await?;
     let changed = previous_format != format;
-    if format < FORMAT {
+    // An older broker finalizes its own upgrade, which a waiting broker of this release asks for.
+    if format < FORMAT && !changed {
         return Err(Failure::NotDone(format!(
             "the broker that answered runs an older version, which lacks format {FORMAT}; upgrade \
              all brokers, then run this command again"
@@ -27,7 +28,12 @@ pub async fn run(client: &Client, json: bool) -> Result<(), Failure> {
         true => format!("Raised the metadata format from {previous_format} to {format}."),
         false => format!("The cluster already has metadata format {format}: nothing changed."),
     };
-    print_line(&format!(
-        "{result} Older brokers cannot join, so downgrading is no longer possible."
-    ))
+    let effect = match format < FORMAT {
+        true => {
+            "That finalizes the older version that the brokers run. Run this command again \
+             once they all run this version."
+        }
+        false => "Older brokers cannot join, so downgrading is no longer possible.",
+    };
+    print_line(&format!("{result} {effect}"))
 }

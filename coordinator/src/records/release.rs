@@ -6,24 +6,27 @@
 //! | Format | Brokers that may be live | Set by |
 //! |---|---|---|
 //! | Below [`FORMAT_PREVIOUS`] | None of this release | An earlier release |
-//! | [`FORMAT_PREVIOUS`] | This release and the previous one | The first registration of this release |
+//! | [`FORMAT_PREVIOUS`] | This release and the previous one | The previous release's `cluster finalize-upgrade`, or this release's first broker in a stopped cluster |
 //! | [`FORMAT`] | This release | `cluster finalize-upgrade`, or the creation of a cluster |
 
 use super::BrokerRecord;
 
 /// The feature level of this release.
-pub const FEATURE_LEVEL: u32 = 13;
+pub const FEATURE_LEVEL: u32 = 14;
+
+/// The feature level of the previous release.
+pub const FEATURE_LEVEL_PREVIOUS: u32 = 13;
 
 /// The newest metadata format that this release reads and writes.
-pub const FORMAT: u32 = 14;
+pub const FORMAT: u32 = 15;
 
 /// The metadata format until the upgrade is finalized. Under it, brokers store and send only what
-/// the previous release can read.
-pub const FORMAT_PREVIOUS: u32 = 13;
+/// the previous release can read, and every feature of that release is on.
+pub const FORMAT_PREVIOUS: u32 = 14;
 
-/// The only earlier release whose brokers may run beside this one. It shares its feature level and
-/// format with three others, so its version has to identify it.
-pub const PREVIOUS_RELEASE: &str = "0.1.8";
+/// The only earlier release whose brokers may run beside this one. The text is for messages alone:
+/// levels and formats decide, because "0.1.10" sorts before "0.1.9".
+pub const PREVIOUS_RELEASE: &str = "0.1.9";
 
 impl BrokerRecord {
     /// Whether this broker has every feature of this release.
@@ -35,6 +38,6 @@ impl BrokerRecord {
     /// Whether this broker is older than [`PREVIOUS_RELEASE`].
     #[must_use]
     pub fn is_too_old(&self) -> bool {
-        !self.is_upgraded() && self.version != PREVIOUS_RELEASE
+        self.feature_level < FEATURE_LEVEL_PREVIOUS
     }
 }

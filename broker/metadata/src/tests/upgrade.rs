@@ -1,7 +1,7 @@
 //! Finalizing an upgrade, and when the new features are allowed.
 
 use bellwether_coordinator::records::{
-    BrokerRecord, ClusterRecord, FEATURE_LEVEL, FORMAT, FORMAT_PREVIOUS, PREVIOUS_RELEASE,
+    BrokerRecord, ClusterRecord, FEATURE_LEVEL_PREVIOUS, FORMAT, FORMAT_PREVIOUS,
 };
 
 use super::*;
@@ -11,8 +11,8 @@ async fn format(world: &TestBroker) -> u32 {
     ClusterRecord::parse(&document.bytes).unwrap().format
 }
 
-async fn register_older_broker(world: &TestBroker, version: &str) {
-    let (version, feature_level) = (version.to_owned(), FEATURE_LEVEL - 1);
+async fn register_older_broker(world: &TestBroker, feature_level: u32) {
+    let version = "older".to_owned();
     let older = BrokerRecord { version, feature_level, ..record(incarnation_of(2)) };
     register_with(&*world.session, older).await;
 }
@@ -49,7 +49,7 @@ async fn finalizing_allows_new_features_on_running_and_later_brokers() {
 #[tokio::test]
 async fn finalizing_is_refused_while_an_older_broker_is_live() {
     let world = TestBroker::new().await;
-    register_older_broker(&world, PREVIOUS_RELEASE).await;
+    register_older_broker(&world, FEATURE_LEVEL_PREVIOUS).await;
     let refused = world.declarations.finalize_upgrade().await.unwrap_err();
     assert_eq!((refused.code, refused.outcome), (ErrorCode::NotAllowed, Outcome::NotDone));
     assert!(refused.message.starts_with("broker 2 runs version"), "{}", refused.message);
@@ -59,7 +59,7 @@ async fn finalizing_is_refused_while_an_older_broker_is_live() {
 #[tokio::test]
 async fn older_broker_in_a_raised_format_blocks_new_features_until_it_leaves() {
     let world = TestBroker::new().await;
-    register_older_broker(&world, PREVIOUS_RELEASE).await;
+    register_older_broker(&world, FEATURE_LEVEL_PREVIOUS).await;
     world.set_format(FORMAT).await;
     world.catalog.catch_up(tokio::time::Instant::now() + TEST_TIMEOUT).await.unwrap();
     assert!(!world.catalog.is_finalized());
@@ -70,7 +70,7 @@ async fn older_broker_in_a_raised_format_blocks_new_features_until_it_leaves() {
 }
 
 #[tokio::test]
-async fn restoring_a_lower_format_disis_finalized() {
+async fn restoring_a_lower_format_turns_new_features_off() {
     let world = TestBroker::new().await;
     world.set_format(FORMAT).await;
     expect_finalized(&world, true).await;
@@ -84,11 +84,12 @@ async fn conditions_name_a_broker_that_is_too_old_and_an_upgrade_to_finalize() {
         let conditions = world.catalog.broker_conditions(&host(), None, 1).unwrap();
         (conditions.too_old, conditions.awaits_finalizing)
     };
-    for (version, too_old) in
-        [("0.1.7", vec![(BrokerId(2), "0.1.7".to_owned())]), (PREVIOUS_RELEASE, vec![])]
-    {
+    for (feature_level, too_old) in [
+        (FEATURE_LEVEL_PREVIOUS - 1, vec![(BrokerId(2), "older".to_owned())]),
+        (FEATURE_LEVEL_PREVIOUS, vec![]),
+    ] {
         let world = TestBroker::new().await;
-        register_older_broker(&world, version).await;
+        register_older_broker(&world, feature_level).await;
         world.until("both are known", |catalog| catalog.live_broker_count() == 2).await;
         assert_eq!(reported(&world), (too_old, false));
     }

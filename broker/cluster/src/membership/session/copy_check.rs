@@ -32,6 +32,7 @@ use bellwether_coordinator::rebuild::verdict::{Evidence, Verdict};
 use bellwether_coordinator::records::FORMAT_PREVIOUS;
 use bellwether_coordinator::state_loss::StateLoss;
 use bellwether_protocol::ids::ClusterId;
+use bellwether_telemetry::health::Health;
 use tracing::{error, warn};
 use uuid::Uuid;
 
@@ -70,6 +71,7 @@ impl CopyCheck {
         cluster: ClusterId,
         has_logs: bool,
         detected: Option<StateLoss>,
+        health: &Health,
     ) -> Result<Option<StateLoss>, RegisterError> {
         loop {
             let me = self.copy.member();
@@ -90,7 +92,7 @@ impl CopyCheck {
                 Some(starting) => {
                     self.check_starting(session, starting, &evidence, verdict).await?
                 }
-                None => self.check_running(session, &evidence.head, verdict).await?,
+                None => self.check_running(session, &evidence.head, verdict, health).await?,
             };
             match next {
                 Next::Register => return Ok(None),
@@ -129,12 +131,13 @@ impl CopyCheck {
         session: &dyn Coordinator,
         head: &Head,
         verdict: Verdict,
+        health: &Health,
     ) -> Result<Next, RegisterError> {
         if verdict != Verdict::Join || self.is_other_generation(head) {
             return Err(RegisterError::Restart);
         }
         if head.cluster.as_ref().is_some_and(|record| record.format < FORMAT_PREVIOUS) {
-            upgrade_guard::raise_early_format(session).await?;
+            upgrade_guard::raise_early_format(session, health).await?;
             return Ok(Next::CheckAgain);
         }
         let has_joined = self.copy.join(session, head).await?;

@@ -55,7 +55,7 @@ impl LossGuard {
         LossGuard { expects_rebuild, ..self }
     }
 
-    /// Returns once no live broker is too old to run beside this one.
+    /// Returns once this broker may run beside every live one.
     pub(super) async fn await_recent_peers(
         &self,
         session: &dyn Coordinator,
@@ -63,8 +63,8 @@ impl LossGuard {
         upgrade_guard::await_recent_peers(session, &self.health).await
     }
 
-    /// Returns once no live broker is too old, and the tree holds the state of `cluster` or an
-    /// operator has accepted its loss.
+    /// Returns once this broker may run beside every live one, and the tree holds the state of
+    /// `cluster` or an operator has accepted its loss.
     ///
     /// # Errors
     /// The session has ended, as it does when the state is restored, or the broker must restart.
@@ -148,7 +148,9 @@ impl LossGuard {
         }
         let mut loss = state_loss::detect(session, cluster, self.broker, queues).await?;
         if let Some(copy) = &self.copy {
-            loss = copy.compare_and_act(session, cluster, !queues.is_empty(), loss).await?;
+            loss = copy
+                .compare_and_act(session, cluster, !queues.is_empty(), loss, &self.health)
+                .await?;
             if loss.is_none() && *announced {
                 copy.withdraw(session).await?;
             }

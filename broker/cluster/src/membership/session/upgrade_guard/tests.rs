@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bellwether_coordinator::coordinator::Connector;
 use bellwether_coordinator::embedded::{Embedded, EmbeddedConfig};
 use bellwether_coordinator::rebuild::copy::Position;
-use bellwether_coordinator::records::{FEATURE_LEVEL, FORMAT};
+use bellwether_coordinator::records::{FEATURE_LEVEL_PREVIOUS, FORMAT};
 use bellwether_journal::disk::crash::CrashDisk;
 use bellwether_protocol::ids::{BrokerId, ClusterId, Member};
 use uuid::Uuid;
@@ -41,10 +41,9 @@ impl World {
     }
 
     /// Registers broker 2, and returns its session.
-    async fn add_peer(&self, version: &str) -> Arc<dyn Coordinator> {
+    async fn add_peer(&self, feature_level: u32) -> Arc<dyn Coordinator> {
         let session = self.embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
-        let (version, feature_level) = (version.to_owned(), FEATURE_LEVEL - 1);
-        let peer = BrokerRecord { version, feature_level, ..record(incarnation_of(2)) };
+        let peer = BrokerRecord { feature_level, ..record(incarnation_of(2)) };
         register_with(&*session, peer).await;
         session
     }
@@ -76,7 +75,7 @@ async fn stopped_cluster_gets_the_previous_format_and_a_copy_but_is_not_finalize
 #[tokio::test(start_paused = true)]
 async fn broker_waits_and_writes_nothing_while_a_peer_is_too_old() {
     let world = World::with_format(10).await;
-    let peer = world.add_peer("0.1.7").await;
+    let peer = world.add_peer(FEATURE_LEVEL_PREVIOUS - 1).await;
     assert!(!world.may_register().await);
     assert!(world.health.readiness_issues().contains(&HealthIssue::PeerTooOld));
     assert_eq!(world.format().await, 10);
@@ -88,9 +87,33 @@ async fn broker_waits_and_writes_nothing_while_a_peer_is_too_old() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn broker_waits_beside_the_previous_release_until_its_upgrade_is_finalized() {
+    let world = World::with_format(FORMAT_PREVIOUS - 1).await;
+    let _peer = world.add_peer(FEATURE_LEVEL_PREVIOUS).await;
+    assert!(!world.may_register().await);
+    assert!(world.health.readiness_issues().contains(&HealthIssue::PeerTooOld));
+    assert_eq!(world.format().await, FORMAT_PREVIOUS - 1);
+    assert_eq!(world.session.read(&paths::generation()).await, Ok(None));
+
+    write_previous_format(&*world.session).await.unwrap();
+    assert!(world.may_register().await);
+    assert!(!world.health.issues().contains(&HealthIssue::PeerTooOld));
+}
+
+#[tokio::test(start_paused = true)]
+async fn format_is_not_raised_under_a_broker_that_started_after_the_first_check() {
+    let world = World::with_format(FORMAT_PREVIOUS - 1).await;
+    await_recent_peers(&*world.session, &world.health).await.unwrap();
+    let _peer = world.add_peer(FEATURE_LEVEL_PREVIOUS).await;
+    let raising = raise_early_format(&*world.session, &world.health);
+    assert!(tokio::time::timeout(Duration::from_mins(1), raising).await.is_err());
+    assert_eq!(world.format().await, FORMAT_PREVIOUS - 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn broker_joins_beside_the_previous_release() {
     let world = World::with_format(FORMAT_PREVIOUS).await;
-    let _peer = world.add_peer(PREVIOUS_RELEASE).await;
+    let _peer = world.add_peer(FEATURE_LEVEL_PREVIOUS).await;
     assert!(world.may_register().await);
     assert_eq!(world.format().await, FORMAT_PREVIOUS);
 }
