@@ -21,7 +21,7 @@ use crate::system::{self, Launch, Queue, System};
 use crate::workload::{Exchange, Workload};
 
 /// Nodes take ten seconds to start and form a cluster, and longer on a busy machine.
-const READY_WITHIN: Duration = Duration::from_secs(180);
+const READY_WITHIN: Duration = Duration::from_mins(3);
 
 /// The running nodes.
 pub struct RabbitMq {

@@ -11,7 +11,7 @@ use bellwether_client::{Client, StreamOptions, StreamPosition};
 
 /// Writes what happens to `out`.
 pub async fn run(client: &Client, out: &mut impl Write) -> Result<(), Box<dyn Error>> {
-    let week = Duration::from_secs(7 * 24 * 3600);
+    let week = Duration::from_hours(7 * 24);
     client.declare_stream("events", StreamOptions::default().max_age(week)).await?;
     let producer = client.producer().to_queue("events").start().await?;
     for event in ["created", "paid"] {

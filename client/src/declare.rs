@@ -28,7 +28,7 @@ impl Client {
     /// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// let options = QueueOptions {
     ///     group_by: Some(GroupBy::Header("customer".to_owned())),
-    ///     deduplication: Some(Deduplication::default().cache_ttl(Duration::from_secs(3600))),
+    ///     deduplication: Some(Deduplication::default().cache_ttl(Duration::from_hours(1))),
     ///     ..QueueOptions::default()
     /// };
     /// client.declare_with("orders", options).await?;
@@ -90,7 +90,7 @@ impl Client {
     /// use std::time::Duration;
     /// use bellwether_client::{Deduplication, Message, QueueOptions};
     /// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// let for_an_hour = Deduplication::default().cache_ttl(Duration::from_secs(3600));
+    /// let for_an_hour = Deduplication::default().cache_ttl(Duration::from_hours(1));
     /// client.declare_deduplicated("invoices", &for_an_hour, QueueOptions::default()).await?;
     ///
     /// let producer = client.producer().to_queue("invoices").start().await?;

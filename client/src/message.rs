@@ -110,7 +110,7 @@ impl Message {
     /// use std::time::Duration;
     /// use bellwether_client::Message;
     /// # fn example() -> Result<(), bellwether_client::InvalidMessage> {
-    /// let reminder = Message::new("pay invoice 17").with_delay(Duration::from_secs(86_400))?;
+    /// let reminder = Message::new("pay invoice 17").with_delay(Duration::from_hours(24))?;
     /// # let _ = reminder; Ok(()) }
     /// ```
     ///

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 /// The longest duration that is added to a clock. A longer one could overflow it.
-pub(crate) const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+pub(crate) const FOREVER: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// How long an application's loop may run before the client's tasks get a turn.
 pub(crate) const TIME_SLICE: Duration = Duration::from_millis(5);

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 const CALL_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 /// The longest time between two calls.
-const CALL_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
+const CALL_INTERVAL_MAX: Duration = Duration::from_hours(24);
 
 /// The pause after the callback has failed or a broker has refused its token.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -89,7 +89,7 @@ fn time(when: &str, queues: &[QueueView<'_>], brokers: &[BrokerView]) {
         let begun = Instant::now();
         let cluster =
             ClusterView { brokers: brokers.to_vec(), queues: queues.to_vec(), scope: Scope::All };
-        changes = plan(&cluster, &mut memory, Duration::from_secs(minute * 60)).changes.len();
+        changes = plan(&cluster, &mut memory, Duration::from_mins(minute)).changes.len();
         took.push(begun.elapsed());
     }
     took.sort_unstable();

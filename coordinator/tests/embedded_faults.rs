@@ -130,7 +130,7 @@ async fn an_hour_long_outage_expires_no_session_and_fails_reads_at_once() {
     embedded.faults().go_offline();
     assert_eq!(next_event(&mut events).await, SessionEvent::Disconnected);
     assert!(matches!(session.read(&path("/mine")).await, Err(ReadError::Unavailable(_))));
-    tokio::time::sleep(Duration::from_secs(3_600)).await;
+    tokio::time::sleep(Duration::from_hours(1)).await;
     embedded.faults().go_online();
     assert_eq!(next_event(&mut events).await, SessionEvent::Connected);
     assert_eq!(version(&session, "/mine").await, Some(0));
@@ -157,7 +157,7 @@ async fn an_attached_session_never_expires_and_a_dropped_one_does() {
     let embedded = embedded();
     let (session, other) = (connect(&embedded).await, connect(&embedded).await);
     session.write(ephemeral("/mine")).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(3_600)).await;
+    tokio::time::sleep(Duration::from_hours(1)).await;
     assert_eq!(version(&other, "/mine").await, Some(0));
     let mut seen = other.watch(&[path("/mine")]).await.unwrap();
     drop(session);

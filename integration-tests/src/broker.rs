@@ -16,10 +16,10 @@ use crate::process::{Process, tail};
 use crate::{binary, http};
 
 /// The startup timeout, which covers connecting to the ensemble, stale sessions and recovery.
-pub const READY_WITHIN: Duration = Duration::from_secs(60);
+pub const READY_WITHIN: Duration = Duration::from_mins(1);
 
 /// Longer than any test.
-const FOREVER: Duration = Duration::from_secs(24 * 3600);
+const FOREVER: Duration = Duration::from_hours(24);
 
 /// How the brokers of a cluster are started.
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 /// The default validity of certificates.
-pub const A_DAY: Duration = Duration::from_secs(24 * 3600);
+pub const A_DAY: Duration = Duration::from_hours(24);
 
 /// The cluster id in all test certificates.
 pub const CLUSTER: &str = "1b4e28ba-2fa1-4d2a-883f-0016d3cca427";

@@ -24,7 +24,7 @@ use crate::users;
 use crate::zookeeper::Ensemble;
 
 /// The time within which a queue must have a leader and be fully replicated.
-pub const HEALED_WITHIN: Duration = Duration::from_secs(60);
+pub const HEALED_WITHIN: Duration = Duration::from_mins(1);
 
 /// How a cluster is set up.
 #[derive(Clone, Debug)]

@@ -19,7 +19,7 @@ use crate::eventually::eventually;
 const TAIL_BYTES: u64 = 12_000;
 
 /// A thread stops only after its current disk operation.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The marker written to the log of a child that exited unexpectedly.
 pub const UNEXPECTED_EXIT: &str = "ended though nobody had asked it to";

@@ -11,7 +11,7 @@ use crate::broker::{Broker, BrokerOptions};
 use crate::cluster::Cluster;
 use crate::eventually::eventually;
 
-const REGISTERED_WITHIN: Duration = Duration::from_secs(60);
+const REGISTERED_WITHIN: Duration = Duration::from_mins(1);
 
 /// The brokers' setting with which passwords survive a rebuild.
 pub const SECRET: (&str, &str) = ("BELLWETHER_METADATA_SECRET", "a secret for tests");

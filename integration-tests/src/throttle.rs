@@ -16,7 +16,7 @@ const QUOTA: Rhythm = Rhythm { runs: Duration::from_millis(10), waits: Duration:
 const STUTTER: Rhythm =
     Rhythm { runs: Duration::from_millis(2_200), waits: Duration::from_millis(800) };
 /// The throttle ends by itself after this long, even if it is never lifted.
-const LASTS_MAX: Duration = Duration::from_secs(120);
+const LASTS_MAX: Duration = Duration::from_mins(2);
 
 #[derive(Clone, Copy)]
 struct Rhythm {

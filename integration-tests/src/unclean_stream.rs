@@ -17,7 +17,7 @@ use crate::eventually::eventually;
 /// The stream's name.
 pub const STREAM: &str = "unclean-stream";
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Messages that every replica has.
 const KEPT: Range<u64> = 0..10;

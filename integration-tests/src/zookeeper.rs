@@ -44,7 +44,7 @@ const NETTY: [&str; 8] = [
 const JAAS_FILE: &str = "jaas.conf";
 
 /// The startup timeout of a server on a machine that is busy with tests.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_WITHIN: Duration = Duration::from_mins(1);
 
 /// The timeout after which a status query is retried.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);

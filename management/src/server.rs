@@ -20,10 +20,10 @@ use crate::gateway::{Gateway, Peer};
 const HEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// After this time a connection is closed between two requests.
-const CONNECTION_LIFETIME: Duration = Duration::from_secs(600);
+const CONNECTION_LIFETIME: Duration = Duration::from_mins(10);
 
 /// How long the last request of a connection may take. It also ends a client that does not read.
-const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+const LAST_REQUEST_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The limits on reading the rest of a refused body: its size, the total time and a pause.
 const LINGER_BYTES_MAX: u64 = 1 << 30;

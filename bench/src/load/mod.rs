@@ -23,7 +23,7 @@ use crate::system::Cluster;
 use crate::workload::{Course, ONE_KIB, Workload};
 
 /// A message fails if it has no confirm after this long.
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(60);
+const CONFIRMED_WITHIN: Duration = Duration::from_mins(1);
 
 /// The longest time for publishing a fixed number of messages. It bounds the cost of slow systems.
 const PUBLISH_MAX: Duration = Duration::from_secs(20);

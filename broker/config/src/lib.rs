@@ -193,7 +193,7 @@ impl Default for Timing {
             slow_broker_probation: Duration::from_secs(10),
             lease: Duration::from_millis(300),
             drain_timeout: Duration::from_secs(30),
-            replace_after: Some(Duration::from_secs(600)),
+            replace_after: Some(Duration::from_mins(10)),
             heartbeat: Duration::from_secs(10),
             handshake_timeout: Duration::from_secs(10),
         }
@@ -238,7 +238,7 @@ impl Default for Storage {
             disk_free_min: 256 * MIB,
             snapshot_bytes_per_second: 64 * MIB,
             scrub_bytes_per_second: 8 * MIB,
-            scrub_period: Duration::from_secs(24 * 3600),
+            scrub_period: Duration::from_hours(24),
         }
     }
 }
@@ -464,7 +464,7 @@ impl BrokerConfig {
             64 * KIB,
             1024 * 1024 * MIB,
         )?;
-        let (shortest, longest) = (Duration::from_secs(1), Duration::from_secs(30 * 24 * 3600));
+        let (shortest, longest) = (Duration::from_secs(1), Duration::from_hours(30 * 24));
         check_duration("scrub-period", storage.scrub_period, shortest, longest)?;
         match storage.scrub_bytes_per_second {
             0 => Ok(()),

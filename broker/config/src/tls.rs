@@ -195,7 +195,7 @@ fn bad_certificate(material: &Material, why: String) -> TlsError {
 
 /// How often the plaintext warning repeats. A migration takes hours at most, and is easily left
 /// unfinished.
-const PLAINTEXT_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+const PLAINTEXT_WARNING_INTERVAL: Duration = Duration::from_hours(1);
 
 const PLAINTEXT_PEERS_WARNING: &str = "--peer-tls accept: connections with brokers that do not use \
     TLS are neither encrypted nor authenticated. Once all brokers run with their certificates, \
@@ -385,7 +385,7 @@ mod tests {
 
     const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-    const LASTS: Duration = Duration::from_secs(30 * 24 * 3600);
+    const LASTS: Duration = Duration::from_hours(30 * 24);
 
     async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
         let waiting = async {
@@ -466,7 +466,7 @@ mod tests {
         assert_eq!(soon, None, "a certificate with a month left must not cause a warning");
 
         // Its validity is backdated, so little of its lifetime is left.
-        put(&dir, &authority.client("bellwether", Duration::from_secs(60)).unwrap());
+        put(&dir, &authority.client("bellwether", Duration::from_mins(1)).unwrap());
         tls.reload();
         eventually("the new certificate", || ends.get() != last).await;
         assert_eq!(imminent_expiry(&metrics), Some(ends.get()));

@@ -38,7 +38,7 @@ const AVOIDANCE_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a newly started broker checks whether its replicas are in sync.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long catching up may take before a warning is logged.
-const CATCH_UP_WARN_AFTER: Duration = Duration::from_secs(600);
+const CATCH_UP_WARN_AFTER: Duration = Duration::from_mins(10);
 
 /// Marks the broker ready once its metadata cache is loaded and lists it as live. From then on it
 /// can declare, route and redirect; an earlier client would be told that no broker is live.

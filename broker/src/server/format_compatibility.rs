@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 
 const BROKER: BrokerId = BrokerId(1);
 /// A test that waits longer than this has failed.
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 fn queue(number: u128) -> QueueId {
     QueueId(uuid::Uuid::from_u128(0xfeed_0000 + number))

@@ -89,7 +89,7 @@ mod tests {
         assert!((0..FLOOD).any(|_| !wakeups.write(0)), "a full pipe must not block");
         wakeups.wake(1);
         for shard in shards.iter().rev() {
-            tokio::time::timeout(Duration::from_secs(60), shard.notified()).await.unwrap();
+            tokio::time::timeout(Duration::from_mins(1), shard.notified()).await.unwrap();
         }
     }
 }

@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(*pulse.borrow_and_update(), 1);
         assert_eq!(health.permanent_issues(), []);
         // From here on the second shard hangs. The clock is paused, so an hour passes instantly.
-        let beaten = tokio::time::timeout(Duration::from_secs(3600), pulse.changed()).await;
+        let beaten = tokio::time::timeout(Duration::from_hours(1), pulse.changed()).await;
         assert!(beaten.is_err(), "the heartbeat continued although a shard hangs");
         assert_eq!(health.permanent_issues(), [HealthIssue::ShardHung]);
         let Some(ShardInput::Ping { reply }) = hung.recv().await else { panic!("expected a ping") };

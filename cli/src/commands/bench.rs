@@ -31,7 +31,7 @@ const STAMP_BYTES: usize = 8;
 const ACKS_MAX: usize = 500;
 
 /// With `--keys`, a key stays this long unless newer ones evict it.
-const KEY_TTL: Duration = Duration::from_secs(3600);
+const KEY_TTL: Duration = Duration::from_hours(1);
 
 /// Flags of `bench`.
 #[derive(Args, Debug)]

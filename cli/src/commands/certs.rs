@@ -16,7 +16,7 @@ use crate::escape::escaped;
 use crate::outcome::Failure;
 
 /// Validity of the CA. It is long because replacing a CA means updating every broker and client.
-pub(super) const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+pub(super) const CA_VALIDITY: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// The file that holds the cluster id embedded in broker certificates.
 pub(super) const CLUSTER_ID: &str = "cluster-id";

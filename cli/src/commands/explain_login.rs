@@ -121,7 +121,7 @@ fn report(
         );
     }
     let refusal = || Failure::not_done("refused: no scope or group gives a permission or a tag");
-    has_rights.then_some(()).ok_or_else(refusal)
+    has_rights.ok_or_else(refusal)
 }
 
 fn expiry(found: &Explanation) -> Option<String> {

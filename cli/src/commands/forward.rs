@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_client::{
-    Client, Delivery, ErrorCode, ExchangeName, Message, Outcome, QueueName, RoutingKey,
-    SettleError, Step,
+    Client, Delivery, ExchangeName, Message, Outcome, QueueName, RoutingKey, SettleError, Step,
 };
 use bytes::Bytes;
 use clap::Args;

@@ -21,7 +21,7 @@ use crate::outcome::Failure;
 use crate::serve::ready::Ready;
 
 /// Startup timeout. Allows for journal recovery and for the previous session to expire.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// How many bytes of a broker's log are shown when it fails to start.
 const TAIL_BYTES: u64 = 4_000;
 /// Drain timeout of a local broker. Half of it is for its clients' requests in flight.

@@ -23,7 +23,7 @@ const CLASS_PATH_VARIABLE: &str = "BELLWETHER_ZOOKEEPER_CLASSPATH";
 const DEBIAN_JARS: [&str; 2] =
     ["/usr/share/java/zookeeper.jar", "/usr/share/java/slf4j-simple.jar"];
 /// Allows for three JVMs that start at once on a busy machine.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_mins(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Runs its arguments, and kills their process group when its standard input closes.

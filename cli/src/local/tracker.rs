@@ -119,7 +119,7 @@ mod tests {
     fn the_confirm_gap_is_measured_from_the_kill() {
         let tracker = Tracker::new(1_000);
         tracker.confirmed(0);
-        tracker.seen().last_confirm = Some(Instant::now() - Duration::from_secs(60));
+        tracker.seen().last_confirm = Some(Instant::now() - Duration::from_mins(1));
         tracker.seen().killed_at = Some(Instant::now() - Duration::from_secs(1));
         tracker.confirmed(1);
         let gap = tracker.seen().longest_gap;

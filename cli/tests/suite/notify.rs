@@ -8,7 +8,7 @@ use bellwether_coordinator::embedded::{Embedded, EmbeddedConfig, EmbeddedServer}
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Far longer than any step takes, even on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A broker process for which the test acts as the service manager.
 struct Service {

@@ -148,7 +148,7 @@ async fn a_maximum_size_dead_letter_is_restored_and_a_backup_over_a_limit_is_ref
     cluster.run("publish --queue work --count 1 --size 16MiB").await;
     cluster.run("get work -n 2 --reject --wait 30s").await;
     let arrived = async { while cluster.ready("dead").await < 2 {} };
-    tokio::time::timeout(std::time::Duration::from_secs(60), arrived).await.unwrap();
+    tokio::time::timeout(std::time::Duration::from_mins(1), arrived).await.unwrap();
     cluster.run("backup --data FILE --queue dead").await;
     cluster.run("queue purge dead").await;
     cluster.run("restore --data FILE").await;
@@ -165,7 +165,7 @@ async fn a_maximum_size_dead_letter_is_restored_and_a_backup_over_a_limit_is_ref
         |error: Vec<u8>| String::from_utf8_lossy(&error).contains("message-bytes-max");
     let applied =
         async { while !names_setting(output(&dry_run, cluster.dir.path()).await.stderr) {} };
-    tokio::time::timeout(std::time::Duration::from_secs(60), applied).await.unwrap();
+    tokio::time::timeout(std::time::Duration::from_mins(1), applied).await.unwrap();
     cluster.refuses("restore --data FILE", "message-bytes-max of 16777216").await;
     assert_eq!(cluster.ready("dead").await, 0);
     cluster.dev.stop().await;

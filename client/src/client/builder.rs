@@ -134,7 +134,7 @@ impl ClientBuilder {
     /// two intervals, the client disconnects and tries another. Default: 600 ms.
     #[must_use]
     pub fn heartbeat(mut self, heartbeat: Duration) -> Self {
-        self.heartbeat = heartbeat.clamp(Duration::from_millis(50), Duration::from_secs(3600));
+        self.heartbeat = heartbeat.clamp(Duration::from_millis(50), Duration::from_hours(1));
         self
     }
 

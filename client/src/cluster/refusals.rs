@@ -15,7 +15,7 @@ use crate::link::ConnectFailure;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a refusal counts as temporary.
-const RETRY_TIME: Duration = Duration::from_secs(120);
+const RETRY_TIME: Duration = Duration::from_mins(2);
 
 /// The brokers that have refused the password since the last successful login, by address.
 #[derive(Debug, Default)]

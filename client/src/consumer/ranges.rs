@@ -152,7 +152,9 @@ mod tests {
 
     fn is_normalized(ranges: &Ranges) -> bool {
         ranges.iter().all(|range| range.count() > 0)
-            && Vec::from_iter(ranges.iter()).windows(2).all(|pair| pair[0].end < pair[1].first)
+            && Vec::from_iter(ranges.iter())
+                .array_windows()
+                .all(|[earlier, later]| earlier.end < later.first)
     }
 
     #[derive(Clone, Debug)]

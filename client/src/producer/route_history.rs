@@ -18,7 +18,7 @@ const QUEUES_RUNS_MAX: usize = 4096;
 const LAST_STAMPS_MAX: usize = 1024;
 
 /// How long a producer counts as having too many addresses after it exceeded [`LAST_STAMPS_MAX`].
-const CROWDED_TIME: Duration = Duration::from_secs(60);
+const CROWDED_TIME: Duration = Duration::from_mins(1);
 
 /// How long new messages state no expected route after one was wrong. A wrong expectation costs a
 /// rewind, so this bounds the cost of bindings that change constantly.
@@ -26,7 +26,7 @@ const EXPECTATION_PAUSE: Duration = Duration::from_secs(2);
 
 /// An address whose stamp changes twice within this time gets no expected route for as long. Its
 /// stamp probably depends on the message: headers can decide which exchanges a message visits.
-const VARIATION_WINDOW: Duration = Duration::from_secs(60);
+const VARIATION_WINDOW: Duration = Duration::from_mins(1);
 
 /// The hash of an address. A collision only causes a wrong expectation, which the broker refuses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

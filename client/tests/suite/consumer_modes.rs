@@ -52,7 +52,7 @@ fn offsets(deliveries: &[Delivery]) -> Vec<u64> {
     deliveries.iter().map(Delivery::offset).collect()
 }
 
-const LONG: Duration = Duration::from_secs(600);
+const LONG: Duration = Duration::from_mins(10);
 
 #[tokio::test]
 async fn a_get_sends_one_pull_and_completes_when_its_last_message_arrives() {
@@ -183,7 +183,7 @@ async fn extend_all_sends_one_request_and_extending_a_revoked_delivery_fails() {
     session.deliver(consumer, 4, 100, &["a", "b"]).await;
     let mut stream = soon("a consumer", starting).await.unwrap().unwrap();
     let held = [stream.next().await.unwrap().unwrap(), stream.next().await.unwrap().unwrap()];
-    let minute = Duration::from_secs(60);
+    let minute = Duration::from_mins(1);
     let answering = async {
         let (id, request) = session.request().await;
         let extend =

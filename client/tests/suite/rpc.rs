@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::support::{FakeBroker, Session, brokers, client_builder, soon};
 
-const LONG: Duration = Duration::from_secs(600);
+const LONG: Duration = Duration::from_mins(10);
 
 async fn connected(broker: &FakeBroker) -> (Client, Session) {
     let connecting = client_builder().connect([broker.socket().to_string()]);

@@ -12,7 +12,7 @@ use crate::resolver::NAMES_MAX;
 use crate::{LOOKUP_WAIT, Resolver, mask_credentials};
 
 const NAME: &str = "broker.test:7400";
-const LIMIT: Duration = Duration::from_secs(60);
+const LIMIT: Duration = Duration::from_mins(1);
 
 /// A resolver whose look-ups block until the test sends an answer, and fail once it stops.
 fn scripted() -> (Resolver, mpsc::SyncSender<Vec<SocketAddr>>) {

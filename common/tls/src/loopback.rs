@@ -69,7 +69,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_its_own_client_is_accepted() {
-        let [tls, other] = [(); 2].map(|()| Loopback::new(Duration::from_secs(3600)).unwrap());
+        let [tls, other] = [(); 2].map(|()| Loopback::new(Duration::from_hours(1)).unwrap());
         assert!(accepts(&tls, Some(&tls.client)).await);
         assert!(!accepts(&tls, Some(&other.client)).await);
         assert!(!accepts(&tls, None).await);

@@ -15,7 +15,7 @@ use crate::crl::Revoked;
 use crate::pem;
 
 /// How far validity is backdated, so that a machine with a slow clock accepts a new certificate.
-const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(3600);
+const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_hours(1);
 
 /// A certificate and its private key, PEM-encoded.
 #[derive(Clone)]

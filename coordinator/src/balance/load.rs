@@ -18,7 +18,7 @@ const EXCESS_PERCENT: u64 = 10;
 /// A move must take at least this part of the excess away.
 const EXCESS_PARTS: u64 = 1_000;
 /// After this long, an overload justifies the transfer of a replica of any size.
-const PAYBACK_MAX: Duration = Duration::from_secs(3_600);
+const PAYBACK_MAX: Duration = Duration::from_hours(1);
 /// How many of a broker's busiest queues are candidates in one round.
 const CANDIDATES_MAX: usize = 256;
 /// Bounds on the search for an exchange: the first moves that are tried, the receivers among them

@@ -13,7 +13,7 @@ use super::view::{BrokerAvailability, BrokerView, QueueView};
 use crate::records::QueueState;
 
 /// How long balancing does not undo a move, unless the brokers change.
-const NO_RETURN: Duration = Duration::from_secs(600);
+const NO_RETURN: Duration = Duration::from_mins(10);
 /// How long after a change of the brokers the counts are evened out at least. A returning broker's
 /// replicas need time to catch up.
 const AFTER_BROKER_CHANGE: Duration = Duration::from_secs(30);

@@ -26,7 +26,7 @@ const USAGE_NEGLIGIBLE: f64 = 0.001;
 /// each sender's `snapshot-bytes-per-second`, so more of them would help only small replicas.
 const MOVES_MAX: usize = 16;
 /// How long a move counts toward [`MOVES_MAX`], so that a stalled one holds up no others for good.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
+const MOVE_TIMEOUT: Duration = Duration::from_mins(10);
 /// Balancing sends nothing more to a broker that awaits this much. That leaves bandwidth for repairs.
 const INCOMING_BYTES_MAX: u64 = 256 << 20;
 /// Changes of preferred leader per round. Each costs a write and a handover.

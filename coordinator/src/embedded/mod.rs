@@ -51,7 +51,7 @@ impl Default for EmbeddedConfig {
         Self {
             data: None,
             shortest_timeout: Duration::from_millis(400),
-            longest_timeout: Duration::from_secs(60),
+            longest_timeout: Duration::from_mins(1),
         }
     }
 }

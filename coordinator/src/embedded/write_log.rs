@@ -94,7 +94,7 @@ mod tests {
     #[tokio::test]
     async fn nobody_learns_of_a_write_before_it_is_durable() {
         let (connector, mut log) =
-            InProcessConnector::with_log(Documents::new(), Duration::from_secs(60));
+            InProcessConnector::with_log(Documents::new(), Duration::from_mins(1));
         let session = connector.connect().await.unwrap();
         let (root, path) = (Path("/".to_owned()), Path("/a".to_owned()));
         let create = |name| {

@@ -188,8 +188,7 @@ impl Upload {
     /// The complete upload of `broker` among these children of `/rebuild`.
     pub(super) fn find(names: &[String], broker: BrokerId) -> Option<Upload> {
         let (prefix, suffix) = (format!("{broker}."), format!(".{COMPLETE}"));
-        let session =
-            |name: &String| name.strip_prefix(&prefix)?.strip_suffix(&suffix)?.parse().ok();
+        let session = |name: &String| name.strip_circumfix(&prefix, &suffix)?.parse().ok();
         names.iter().find_map(session).map(|session| Upload { broker, session })
     }
 

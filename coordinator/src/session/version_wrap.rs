@@ -70,7 +70,7 @@ mod tests {
     async fn session_at(version: Version) -> Arc<dyn Coordinator> {
         let documents = ["/a", "/b"].map(|path| (Path(path.to_owned()), (version, Bytes::new())));
         let (connector, mut log) =
-            InProcessConnector::with_log(documents.into(), Duration::from_secs(60));
+            InProcessConnector::with_log(documents.into(), Duration::from_mins(1));
         let session = connector.connect().await.unwrap();
         tokio::spawn(async move {
             while log.take().await.is_some() {

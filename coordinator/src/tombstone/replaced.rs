@@ -10,7 +10,7 @@ use crate::records::StoreRecord;
 
 /// How long a broker must run with a new store, without a restart, before its former store is given
 /// up. An unmounted disk is noticed sooner than this.
-pub const REPLACED_STORE_GRACE: Duration = Duration::from_secs(600);
+pub const REPLACED_STORE_GRACE: Duration = Duration::from_mins(10);
 
 /// The controller's record of replaced stores: the broker's incarnation, and when the replacement
 /// was first seen.

@@ -23,7 +23,7 @@ use super::dialer::NO_CERTIFICATE_HINT;
 use crate::session::DialError;
 
 /// The validity of the loopback certificate, which is used once, immediately.
-const VALIDITY: Duration = Duration::from_secs(24 * 3600);
+const VALIDITY: Duration = Duration::from_hours(24);
 
 const NOT_TLS: &str = "it does not answer in TLS; check that this is its secureClientPort";
 

@@ -29,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A queue counts as missing after this time, because a restarted broker may not know it at first.
 const FOUND_WITHIN: Duration = Duration::from_secs(15);
 /// Once all faults have ended, a declare or delete must succeed within this time (G10).
-const DECIDED_WITHIN: Duration = Duration::from_secs(60);
+const DECIDED_WITHIN: Duration = Duration::from_mins(1);
 
 /// A queue to delete and redeclare repeatedly.
 #[derive(Clone, Debug)]

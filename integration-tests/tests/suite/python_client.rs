@@ -10,7 +10,7 @@ use bellwether_integration_tests::users::user;
 use tokio::process::Command;
 
 /// The checks normally take seconds.
-const TIMEOUT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_mins(3);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_broker_passes_the_python_conformance_checks() -> Result<()> {

@@ -22,7 +22,7 @@ use bellwether_integration_tests::zookeeper::Ensemble;
 use bellwether_integration_tests::{binary, http};
 use serde_json::json;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const PAGE: &str = include_str!("../../../docs/start/standalone.md");
 const FIRST_START: &str = "--standalone --default-user admin --default-password secret";
 const READY: &str = "Server startup complete";

@@ -18,7 +18,7 @@ use tempfile::NamedTempFile;
 
 const STREAM: &str = "events";
 const NAME: &str = "billing";
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A cluster with the stream, and the brokers that lead and follow it.
 async fn start() -> Result<(Cluster, [u32; 3])> {

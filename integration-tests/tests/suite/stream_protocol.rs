@@ -66,7 +66,7 @@ async fn clients_of_a_surviving_broker_notice_neither_a_failover_nor_a_bad_clien
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_by_message_id_is_stored_only_from_a_connection_that_has_read_it() -> Result<()> {
     let mut cluster = Cluster::start_with(Setup::shared(1).with_stream_protocol()).await?;
-    let resends = Deduplication::by_message_id().cache_ttl(Duration::from_secs(3_600));
+    let resends = Deduplication::by_message_id().cache_ttl(Duration::from_hours(1));
     let driver = cluster.driver().await?;
     driver.client().declare_stream(STREAM, StreamOptions::default().deduplication(resends)).await?;
     cluster.whole(&[STREAM]).await?;

@@ -14,7 +14,7 @@ use crate::source::SourceError;
 use crate::stream::{Copied, StreamPlan, begin_at};
 
 /// In effect no deadline. If one message timed out, later ones would overtake it.
-const NO_DEADLINE: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+const NO_DEADLINE: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// The most messages to send to a length-limited queue on one reading of its length, because other
 /// publishers fill it too.

@@ -66,7 +66,7 @@ fn session_routes() -> [Route; 3] {
 
 fn operation(route: &RouteDoc) -> Value {
     let segments = || route.path.split('/').skip(2);
-    let in_path = segments().filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+    let in_path = segments().filter_map(|segment| segment.strip_circumfix('{', '}'));
     let parameters = in_path.map(path_parameter).chain(route.query.iter().map(query_parameter));
     let id = segments().collect::<Vec<_>>().join("_").replace('{', "by_").replace('}', "");
     let mut operation = json!({

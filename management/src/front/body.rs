@@ -22,7 +22,7 @@ const KIB: usize = 1024;
 const ORDINARY: Limit = Limit { bytes: 256 * KIB, time: Duration::from_secs(15) };
 
 /// The limit for definitions and messages.
-const LARGE: Limit = Limit { bytes: 32 * KIB * KIB, time: Duration::from_secs(120) };
+const LARGE: Limit = Limit { bytes: 32 * KIB * KIB, time: Duration::from_mins(2) };
 
 /// The limit before login.
 pub(super) const LOGIN: Limit = Limit { bytes: 8 * KIB, time: Duration::from_secs(15) };

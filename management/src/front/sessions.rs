@@ -15,10 +15,10 @@ const SESSIONS_MAX: usize = 4_096;
 /// One user's logins must not push out the sessions of others.
 const SESSIONS_PER_USER_MAX: usize = 64;
 
-const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// An open page polls, so the idle timeout alone would never end its session.
-const LIFETIME: Duration = Duration::from_secs(12 * 3600);
+const LIFETIME: Duration = Duration::from_hours(12);
 
 /// The hash of a session's secret, so that the time of a look-up reveals nothing.
 pub(super) type Key = [u8; 32];

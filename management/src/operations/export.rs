@@ -167,7 +167,7 @@ mod tests {
             .to_exchange("shop")?
             .with_key("eu")?
             .with_amqp_priority(200)
-            .with_ttl(Duration::from_secs(60))?
+            .with_ttl(Duration::from_mins(1))?
             .with_due_time(UNIX_EPOCH + Duration::from_secs(1_700_000_000))?;
         let found = read(&format!("\u{feff}{FORMAT_1}\r\n")).unwrap();
         assert_eq!(format!("{found:?}"), format!("{:?}", Some(expected)));

@@ -14,7 +14,7 @@ use super::message_state::{holder_text, whole_seconds};
 use super::text::{counted, quote_for_shell, vhost_flag};
 
 /// A hold is mentioned from this duration on.
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -23,9 +23,9 @@ pub const ROUTING_HOLDERS: std::ops::Range<u64> = (1 << 32)..(1 << 33);
 /// exchange route too.
 pub const CUT_HOLDERS: std::ops::Range<u64> = (1 << 31)..(1 << 32);
 /// How long a backup's pause lasts without a renewal.
-pub const BACKUP_LEASE: Duration = Duration::from_secs(60);
+pub const BACKUP_LEASE: Duration = Duration::from_mins(1);
 /// How long a restore's pause lasts without a renewal: long enough to repeat the command.
-pub const RESTORE_LEASE: Duration = Duration::from_secs(600);
+pub const RESTORE_LEASE: Duration = Duration::from_mins(10);
 
 /// One step of a backup or a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]

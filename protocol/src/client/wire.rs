@@ -98,7 +98,7 @@ pub(super) fn check_ranges(ranges: &[OffsetRange]) -> Result<(), FrameError> {
         let (value, max) = (ranges.len() as u64, SETTLE_RANGES_MAX as u64);
         return Err(Problem::Limit { what: "ranges", value, max }.into());
     }
-    if ranges.windows(2).any(|pair| pair[1].first < pair[0].end) {
+    if ranges.array_windows().any(|[earlier, later]| later.first < earlier.end) {
         return Err(Problem::Order.into());
     }
     Ok(())

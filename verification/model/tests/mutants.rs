@@ -11,7 +11,7 @@ use bellwether_model::searches::QUICK;
 
 /// Long enough for a busy machine. A search terminates by itself, and its result does not depend on
 /// its speed.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_mins(10);
 
 fn trace(mutant: &Mutant) -> String {
     let found = search_without(mutant.rules, mutant.bounds, mutant.guarantee, TIMEOUT);

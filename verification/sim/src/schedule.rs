@@ -16,7 +16,7 @@ impl<H> Schedule<H> {
     #[must_use]
     pub fn new() -> Schedule<H> {
         // The offset keeps subtractions of durations from underflowing.
-        let origin = Instant::now() + Duration::from_secs(3600);
+        let origin = Instant::now() + Duration::from_hours(1);
         Schedule { origin, now_us: 0, next: 0, events: BTreeMap::new() }
     }
 

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::bellwether_amqp::BellwetherAmqp;
 
 static BODY: [u8; 1024] = [7; 1024];
-const MOVED_WITHIN: Duration = Duration::from_secs(1_800);
+const MOVED_WITHIN: Duration = Duration::from_mins(30);
 
 /// Each run's name, round trip in milliseconds, and the divisor of its number of messages.
 const RUNS: [(&str, u64, u64); 3] = [("warm_up", 0, 4), ("direct", 0, 1), ("delayed_50_ms", 50, 1)];

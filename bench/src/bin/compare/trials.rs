@@ -10,7 +10,7 @@ use bellwether_integration_tests::process::Process;
 use serde_json::Value;
 
 /// A trial takes at most four minutes on an idle machine.
-const ENDS_WITHIN: Duration = Duration::from_secs(1_800);
+const ENDS_WITHIN: Duration = Duration::from_mins(30);
 
 /// Runs a trial to completion, and stores its output in `dir`.
 pub async fn run(trial: Trial, dir: &Path) -> Result<Value> {

@@ -23,7 +23,7 @@ use crate::degraded::DEFAULT_SESSION_TIMEOUT;
 use crate::memory::anonymous_kib;
 
 /// The time allowed for one fill or one drain.
-const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
+const PHASE_TIMEOUT: Duration = Duration::from_mins(5);
 /// The idle time before memory is read.
 const SETTLE: Duration = Duration::from_secs(3);
 

@@ -24,7 +24,7 @@ const MARK: &str = "a message that waits";
 /// Messages published before each flip.
 const MESSAGES_EACH: u64 = 100;
 /// The scrub starts a pass at most every 15 s.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const SNAPSHOTS: &str = "bellwether_snapshots_received_total";
 
 #[derive(Debug, Args)]

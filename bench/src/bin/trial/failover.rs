@@ -17,7 +17,7 @@ const QUEUE: &str = "trial";
 /// The pause before each fault, so that one fault's gaps are not attributed to the next.
 const QUIET: Duration = Duration::from_secs(1);
 /// The timeout for messages to flow again.
-const FLOWING_WITHIN: Duration = Duration::from_secs(60);
+const FLOWING_WITHIN: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Args)]
 pub struct Options {

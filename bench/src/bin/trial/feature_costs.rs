@@ -147,7 +147,7 @@ impl Feature {
         let message = Message::new(vec![b'x'; size]);
         Ok(match self {
             Feature::Priorities => message.with_priority((number % 10) as u8)?,
-            Feature::TimeToLive => message.with_ttl(Duration::from_secs(3_600))?,
+            Feature::TimeToLive => message.with_ttl(Duration::from_hours(1))?,
             _ => message,
         })
     }

@@ -18,7 +18,7 @@ use super::{many_queues, throughput};
 
 const USER: &str = "operator";
 const PASSWORD: &str = "only-for-the-trial";
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(5);
 /// As in `management/ui/js/core/poller.js`. It outlasts the brokers' cache of statistics.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How long CPU time is measured without load, with and without the UI.

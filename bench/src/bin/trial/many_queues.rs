@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// interval.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// The timeout of every wait.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_mins(5);
 /// The broker that leads all or half of the queues, and is killed.
 const KILLED: BrokerId = BrokerId(1);
 /// The broker that leads no queue before the kill.

@@ -17,7 +17,7 @@ pub const PREFETCH: u32 = 4_000;
 /// How many messages a producer may be ahead of its consumer, so that no backlog builds up.
 const LAG_MAX: u64 = 50_000;
 /// The time that a consumer has to catch up with its producer.
-pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// When a producer stops.
 #[derive(Clone, Copy)]

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use crate::degraded::DEFAULT_SESSION_TIMEOUT;
 
 /// The time allowed for one run.
-const RUN_TIMEOUT: Duration = Duration::from_secs(300);
+const RUN_TIMEOUT: Duration = Duration::from_mins(5);
 /// The publisher's window during the fill, and the prefetch at the target.
 const WINDOW: u16 = 1_000;
 /// A body begins with the job's number.

@@ -14,9 +14,9 @@ use clap::Args;
 use serde_json::json;
 
 /// The timeout for a graceful shutdown.
-const ENDS_WITHIN: Duration = Duration::from_secs(60);
+const ENDS_WITHIN: Duration = Duration::from_mins(1);
 /// The timeout for messages to flow again.
-const FLOWING_WITHIN: Duration = Duration::from_secs(60);
+const FLOWING_WITHIN: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Args)]
 pub struct Options {

@@ -28,7 +28,7 @@ const BATCH: u64 = 100;
 const WINDOW: u64 = 10_000;
 const CREDIT: u16 = 10;
 
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_WITHIN: Duration = Duration::from_mins(1);
 
 #[derive(Args, Debug)]
 pub struct Options {

@@ -29,7 +29,7 @@ const ADDRESS_DELAY_MAX: Duration = Duration::from_secs(2);
 const USER_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// A failure count resets after this long without a failure.
-const FORGET_AFTER: Duration = Duration::from_secs(300);
+const FORGET_AFTER: Duration = Duration::from_mins(5);
 
 /// The most addresses, and the most users, that are tracked, at a few hundred bytes each. Those
 /// with the oldest failures are evicted first.
@@ -41,7 +41,7 @@ const TRACKED_MAX: usize = 10_000;
 pub(super) const CONCURRENT_ATTEMPTS_MAX: u32 = 64;
 
 /// How long a successful login from an address is remembered.
-const RECENT_LOGIN_TTL: Duration = Duration::from_secs(24 * 3600);
+const RECENT_LOGIN_TTL: Duration = Duration::from_hours(24);
 
 /// Identifies a user name with a password, and reveals neither.
 pub(super) type GuessId = [u8; 16];

@@ -35,7 +35,7 @@ const REPLAN_INTERVAL: Duration = Duration::from_secs(2);
 /// How long planning waits for the cache to show the last round's writes.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between removals of what emptied virtual hosts have left in the coordinator.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(10);
 
 impl Balancer {
     /// Campaigns for the controller role, and does the controller's work while this broker holds

@@ -283,7 +283,7 @@ fn isolated_broker_does_not_treat_an_unknown_target_as_deleted() {
     world.known.isolated = true;
     for _ in 0..3 {
         world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD]));
-        world.advance(Duration::from_secs(60));
+        world.advance(Duration::from_mins(1));
         assert_eq!(world.unfinished(), [(GRAVEYARD, 0, "NoSuchQueue".into())]);
     }
 }

@@ -155,7 +155,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let mut acceptor = Acceptor::new(listener, 0, Arc::default());
-        acceptor.not_before = Some(tokio::time::Instant::now() + Duration::from_secs(3600));
+        acceptor.not_before = Some(tokio::time::Instant::now() + Duration::from_hours(1));
         tokio::select! {
             biased;
             _ = acceptor.accept() => panic!("accepted before the rate limit allowed it"),

@@ -13,7 +13,7 @@ const TRANSFERS_MAX: usize = 64;
 
 /// How long a transfer can be resumed after its connection has ended. It exceeds the time after
 /// which a receiver gives up a silent connection.
-const KEPT_FOR: Duration = Duration::from_secs(60);
+const KEPT_FOR: Duration = Duration::from_mins(1);
 
 /// Identifies a transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]

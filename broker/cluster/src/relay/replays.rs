@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::Relay;
 
 /// How long after its query a client may subscribe.
-const EXPECTED_FOR: Duration = Duration::from_secs(60);
+const EXPECTED_FOR: Duration = Duration::from_mins(1);
 
 /// The most queries to remember. The oldest are evicted.
 const EXPECTED_MAX: usize = 10_000;

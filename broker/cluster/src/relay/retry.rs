@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::leaders::Leaders;
 
 /// How long a request follows leader changes before it fails.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 /// How often a change of the replica's condition is looked for, and for how long.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Clone)]
 pub(super) struct LocalReplica {

@@ -25,7 +25,7 @@ const CHUNK_BYTES: usize = 48 * 1024;
 const SCANS_MAX: usize = 4;
 
 /// How long an unused scan stays open, in case its broker died before it closed the scan.
-const SCAN_IDLE_MAX: Duration = Duration::from_secs(3_600);
+const SCAN_IDLE_MAX: Duration = Duration::from_hours(1);
 
 pub(super) struct Remnants {
     disk: Arc<dyn Disk>,

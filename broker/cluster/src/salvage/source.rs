@@ -15,7 +15,7 @@ use super::wire::{self, Head};
 use crate::relay::Relay;
 
 /// How long a broker may take for one request. A scan reads the index of every segment.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1_800);
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// The largest answer, which is a checkpoint that fills the largest segment.
 const ANSWER_BYTES_MAX: usize = 1 << 30;

@@ -20,7 +20,7 @@ const PLACEHOLDER_BYTES: u64 = 5;
 /// How long compaction gets to free dead data, such as what an interrupted salvage has staged.
 const COMPACTION_WAIT: Duration = Duration::from_secs(3);
 /// The same during staging. The salvage then frees what it has staged, and starts again.
-const STAGING_WAIT: Duration = Duration::from_secs(60);
+const STAGING_WAIT: Duration = Duration::from_mins(1);
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -71,7 +71,7 @@ impl JournalConfig {
             disk_low_bytes: 256 * MIB,
             disk_warn_bytes: 1024 * MIB,
             scrub_bytes_per_second: 0,
-            scrub_period: Duration::from_secs(24 * 3600),
+            scrub_period: Duration::from_hours(24),
         }
     }
 }

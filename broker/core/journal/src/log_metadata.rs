@@ -242,7 +242,8 @@ pub fn decode(
     }
     let lineage: Vec<_> =
         head.lineage.iter().map(|(s, start)| (Stamp(*s), Offset(*start))).collect();
-    let ascends = lineage.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
+    let ascends =
+        lineage.array_windows().all(|[earlier, later]| earlier.0 < later.0 && earlier.1 < later.1);
     if lineage.is_empty() || !ascends {
         return Err(bad("generations do not ascend"));
     }

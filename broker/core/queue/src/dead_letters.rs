@@ -394,7 +394,7 @@ impl DeadLetters {
             self.transfer.iter().flat_map(|transfer| &transfer.runs).map(|letter| letter.run);
         let mut runs: Vec<OffsetRange> = waiting.chain(in_transfer).collect();
         runs.sort_unstable();
-        let is_apart = runs.windows(2).all(|two| two[0].end <= two[1].first);
+        let is_apart = runs.array_windows().all(|[earlier, later]| earlier.end <= later.first);
         is_apart
             && self
                 .transfer

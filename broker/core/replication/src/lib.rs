@@ -313,7 +313,7 @@ impl Default for Timing {
             election_step: Duration::from_millis(30),
             retry: Duration::from_millis(30),
             rebalance_delay: Duration::from_secs(5),
-            replace_after: Some(Duration::from_secs(600)),
+            replace_after: Some(Duration::from_mins(10)),
             last_follower_grace: Duration::from_secs(8),
         }
     }

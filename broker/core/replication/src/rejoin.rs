@@ -15,7 +15,7 @@ use crate::isr::MemberHealth;
 const DELAY_MIN: Duration = Duration::from_secs(2);
 const DELAY_MAX: Duration = Duration::from_secs(16);
 /// A departure counts as the first if the previous one is this old.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+const FORGOTTEN_AFTER: Duration = Duration::from_mins(1);
 
 /// A leader's record of its followers' recent departures.
 #[derive(Debug, Default)]

@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 /// How long a connection waits for a handshake slot. Most clients have given up by then.
-const SLOT_TIMEOUT: Duration = Duration::from_secs(60);
+const SLOT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What these ports share with the native port.
 #[derive(Clone)]

@@ -64,7 +64,7 @@ impl OutsideCaller {
 
 impl Refresh {
     fn new(token: String, user: &User) -> Refresh {
-        let wait = (time_left(user) / 2).min(Duration::from_secs(3600));
+        let wait = (time_left(user) / 2).min(Duration::from_hours(1));
         Refresh { token: Zeroizing::new(token), due: Instant::now() + wait }
     }
 }

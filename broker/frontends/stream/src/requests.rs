@@ -28,7 +28,7 @@ const REFUSE_AFTER: Duration = Duration::from_secs(5);
 /// How long a create or a delete may take before its outcome is reported as unknown.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a query that must not be refused is repeated, and how often.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+const QUERY_TIMEOUT: Duration = Duration::from_mins(1);
 const QUERY_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 type Operation = BoxFuture<'static, Result<Success, Failure>>;

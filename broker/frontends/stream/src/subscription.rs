@@ -24,7 +24,7 @@ use crate::streams::{Stream, shortened};
 const SHOWN_PROPERTIES_MAX: usize = 16;
 
 /// How long a client may take to answer a `ConsumerUpdate`, as on RabbitMQ. Its group waits.
-pub const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
+pub const UPDATE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What a client asks for in `Subscribe`.
 pub struct Options {

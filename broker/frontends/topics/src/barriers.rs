@@ -25,7 +25,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 const LAST_PACKETS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long a question stays open, and so how often a broker that lags delays a subscription.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(60);
+const QUESTION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The pauses between checks double from the first to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(1);

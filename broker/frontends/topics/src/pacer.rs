@@ -57,7 +57,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn loop_runs_once_for_earlier_wakes_and_then_only_at_its_deadline() {
         const INTERVAL: Duration = Duration::from_secs(1);
-        const HOUR: Duration = Duration::from_secs(3600);
+        const HOUR: Duration = Duration::from_hours(1);
         let activity = Activity::new();
         let mut pacer = activity.pacer(INTERVAL);
         let began = Instant::now();

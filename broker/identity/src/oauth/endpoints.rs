@@ -15,7 +15,7 @@ use crate::LoginError;
 use crate::network::Network;
 use crate::settings::OAuthSettings;
 
-const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+const REFRESH_INTERVAL: Duration = Duration::from_mins(5);
 
 #[derive(Clone)]
 pub(super) struct Endpoints {

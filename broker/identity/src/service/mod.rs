@@ -21,7 +21,7 @@ use crate::settings::ServiceSettings;
 use crate::{Grants, Identity, LoginContext, LoginError, Provider, ProviderKind};
 
 /// As in RabbitMQ, a login lasts as long as its connection. Its password may be good only once.
-const LOGIN_LIFETIME: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const LOGIN_LIFETIME: Duration = Duration::from_hours(100 * 365 * 24);
 
 pub struct LoginService {
     client: Arc<Client>,

@@ -14,7 +14,7 @@ use crate::outage::WAITING_MAX;
 use crate::{LoginError, Providers};
 
 /// The time that the setting `timeout = '1m'` allows.
-const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(60);
+const DIRECTORY_TIMEOUT: Duration = Duration::from_mins(1);
 /// Longer than the 2.5 s that the issuer has to answer by default.
 const PAST_ISSUER_TIMEOUT: Duration = Duration::from_secs(3);
 

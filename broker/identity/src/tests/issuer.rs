@@ -12,8 +12,8 @@ use crate::fixtures::{Issuer, providers};
 /// The shortest time between two fetches of the keys.
 pub(super) const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The default time between two periodic fetches of the keys.
-const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
-const DAY: Duration = Duration::from_secs(86_400);
+const KEY_REFRESH_INTERVAL: Duration = Duration::from_mins(5);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The lengths that a PKCE verifier may have (RFC 7636, 4.1).
 const VERIFIER_LENGTH_MIN: usize = 43;

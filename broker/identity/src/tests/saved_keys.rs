@@ -30,7 +30,7 @@ async fn saved() -> (Issuer, TempDir, String) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(60), written).await.unwrap();
+    tokio::time::timeout(std::time::Duration::from_mins(1), written).await.unwrap();
     (issuer, data, token)
 }
 

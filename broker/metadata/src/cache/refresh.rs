@@ -78,7 +78,7 @@ impl Catalog {
         command: fn(oneshot::Sender<()>) -> Command,
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
-        self.update_cache(command, deadline).await.then_some(()).ok_or_else(unavailable)
+        self.update_cache(command, deadline).await.ok_or_else(unavailable)
     }
 
     /// Reads these paths into the cache, so that a declaration can be used immediately.

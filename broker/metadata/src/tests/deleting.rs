@@ -105,7 +105,7 @@ async fn undecided_delete_is_not_treated_as_refused_during_a_coordinator_outage(
     let id = world.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
     Writer::new(world.catalog.clone()).create_parents(&[paths::deleted(id)]).await.unwrap();
-    let late = DelayedCoordinator::new(world.session.clone(), Duration::from_secs(60));
+    let late = DelayedCoordinator::new(world.session.clone(), Duration::from_mins(1));
     world
         .incarnations
         .send_modify(|incarnation| incarnation.as_mut().unwrap().coordinator = Arc::new(late));

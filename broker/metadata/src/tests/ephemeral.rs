@@ -296,7 +296,7 @@ async fn only_other_queues_change_the_lasting_version() {
     let world = TestBroker::new().await;
     // The first one raises the cluster format, after which the brokers are read again.
     exclusive(&world, "first").await;
-    world.catalog.try_catch_up(Duration::from_secs(60)).await;
+    world.catalog.try_catch_up(Duration::from_mins(1)).await;
     let before = world.catalog.inventory().lasting_version();
     exclusive(&world, "reply").await;
     assert_eq!(world.catalog.inventory().lasting_version(), before);

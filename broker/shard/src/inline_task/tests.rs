@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Counts the wake-ups of a task's owner.
 #[derive(Default)]

@@ -26,10 +26,10 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Other processes count as ended once all brokers have reported the same ones for this long. What
 /// an ended process had sent has arrived by then, or was lost with its connections.
-const ENDED_AFTER: Duration = Duration::from_secs(60);
+const ENDED_AFTER: Duration = Duration::from_mins(1);
 
 /// How long a retired broker's last floors still apply. It may only be cut off, and resend later.
-const RETIRED_KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
+const RETIRED_KEPT_FOR: Duration = Duration::from_hours(24);
 
 /// The floors of one process, by bucket of queues.
 #[derive(Clone, Debug)]

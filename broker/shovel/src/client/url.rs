@@ -74,7 +74,7 @@ fn parse_address(address: &str) -> Result<(&str, Option<u16>), InvalidEndpoint> 
         return Err(InvalidEndpoint::Url("the port must be a number from 1 to 65535"));
     }
     let is_of_a_name = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
-    let is_valid = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+    let is_valid = match host.strip_circumfix('[', ']') {
         Some(literal) => literal.parse::<std::net::Ipv6Addr>().is_ok(),
         None => !host.is_empty() && host.chars().all(is_of_a_name),
     };

@@ -36,7 +36,7 @@ use self::store::Store;
 use super::joining::log_reports;
 
 const DIRECTORY: &str = "standalone";
-const SCRUB_INTERVAL: Duration = Duration::from_secs(60);
+const SCRUB_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Where a broker's metadata is.
 pub enum Coordination {

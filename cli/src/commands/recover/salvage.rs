@@ -18,7 +18,7 @@ use crate::commands::table::{counted, grouped, print_json, print_line};
 use crate::outcome::Failure;
 
 /// A salvage reads the whole queue. A broker that dies meanwhile closes the connection.
-const SALVAGE_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+const SALVAGE_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// The broker on which to salvage the queue, unless `chosen` names an intact replica to elect.
 pub fn broker_for(facts: &Facts, chosen: Option<BrokerId>) -> Option<BrokerId> {

@@ -15,7 +15,7 @@ use crate::outcome::Failure;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the replicas of an emptied broker get to compare their logs with their leaders'.
-const COMPARISON_WAIT: Duration = Duration::from_secs(60);
+const COMPARISON_WAIT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The queues that a refusal names.
 const NAMED_MAX: usize = 5;

@@ -1,8 +1,6 @@
 //! A requested change to a user: its messages, and how a broker applies it.
 
-use bellwether_client::admin::{
-    AccountUpdate, ManageError, Password, Permissions, Put, UserName, UserTag,
-};
+use bellwether_client::admin::{AccountUpdate, Password, Permissions, Put, UserName, UserTag};
 use bellwether_client::{Client, VirtualHost};
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::json;

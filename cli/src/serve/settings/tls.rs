@@ -351,7 +351,7 @@ mod tests {
     #[test]
     fn accepting_plaintext_conflicts_with_required_client_certificates() {
         let dir = tempfile::tempdir().unwrap();
-        let validity = std::time::Duration::from_secs(3600);
+        let validity = std::time::Duration::from_hours(1);
         let authority = bellwether_tls::make::Authority::new("test", validity).unwrap();
         let name = bellwether_tls::BrokerName { cluster: Uuid::from_u128(7), broker: 1 };
         let pair = authority.broker(name, &["localhost".to_owned()], validity).unwrap();

@@ -56,7 +56,7 @@ pub struct Session {
 
 /// A builder with a long heartbeat interval, because fake brokers send no heartbeats.
 pub fn client_builder() -> ClientBuilder {
-    Client::builder().heartbeat(Duration::from_secs(600))
+    Client::builder().heartbeat(Duration::from_mins(10))
 }
 
 /// A loopback address that no other test uses. On a shared address, one test could reopen a port

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bellwether_tls::make::{Authority, Pair};
 use bellwether_tls::{Files, Material, TlsError, roots};
 
-const VALIDITY: Duration = Duration::from_secs(3600);
+const VALIDITY: Duration = Duration::from_hours(1);
 
 fn pair() -> Pair {
     Authority::new("test", VALIDITY).unwrap().pair().clone()

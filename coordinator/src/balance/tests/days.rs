@@ -13,7 +13,7 @@ use crate::balance::BrokerAvailability;
 use crate::placement::{BrokerLoad, DiskSpace, place};
 
 /// The time between two changes of the workload.
-const STEP: Duration = Duration::from_secs(900);
+const STEP: Duration = Duration::from_mins(15);
 const STEPS_PER_DAY: u32 = 96;
 const QUEUES_PER_BROKER: usize = 10;
 /// The racks that brokers draw from: none, or two to five of unequal size.

@@ -104,5 +104,5 @@ fn unwrapped(native: &str) -> Option<&str> {
 }
 
 fn between<'a>(text: &'a str, prefix: &str, suffix: &str) -> Option<&'a str> {
-    text.strip_prefix(prefix)?.strip_suffix(suffix)
+    text.strip_circumfix(prefix, suffix)
 }

@@ -31,8 +31,8 @@ use crate::summary::{Summary, report_aborted};
 use crate::target::{Target, Terms};
 
 /// After a fault has ended, flows that do not resume within this time are stuck (G10).
-const FLOWING_WITHIN: Duration = Duration::from_secs(60);
-const RECOVERED_WITHIN: Duration = Duration::from_secs(600);
+const FLOWING_WITHIN: Duration = Duration::from_mins(1);
+const RECOVERED_WITHIN: Duration = Duration::from_mins(10);
 /// How long a drain waits for its first handover.
 const HANDOVER_WITHIN: Duration = Duration::from_secs(30);
 /// A shorter freeze would end before a failover.

@@ -21,7 +21,7 @@ const AT_ONCE: usize = 50;
 const AWAY: Duration = Duration::from_secs(2);
 
 /// The timeout for a client's recovery.
-const BACK_WITHIN: Duration = Duration::from_secs(120);
+const BACK_WITHIN: Duration = Duration::from_mins(2);
 
 /// Returns `false` if a limit was exceeded.
 pub async fn run(clients: usize, time: Duration) -> Result<bool> {

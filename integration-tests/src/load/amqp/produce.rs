@@ -23,7 +23,7 @@ use crate::stamp;
 /// A producer moves to the next broker after this time, so that every broker's role is covered.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(30);
 /// A publish that waits this long is stuck. No fault lasts as long.
-pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(super) async fn run(
     mut client: Client,

@@ -33,7 +33,7 @@ use crate::recorder::AmqpFlow;
 use crate::stamp;
 
 /// Longer than any wait for a confirm, and short enough for keys to expire during a long run.
-const KEY_TTL: Duration = Duration::from_secs(240);
+const KEY_TTL: Duration = Duration::from_mins(4);
 /// For each queue, so that every broker of three starts with one.
 const PRODUCERS: u32 = 3;
 const UNCONFIRMED_MAX: usize = 100;

@@ -32,7 +32,7 @@ use crate::recorder::Recorder;
 /// The retry delay after a refused or unanswered operation.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Once all faults have ended, every operation must succeed within this time (G10).
-const DONE_WITHIN: Duration = Duration::from_secs(60);
+const DONE_WITHIN: Duration = Duration::from_mins(1);
 
 /// A background workload. Queues are given by their indexes in the load's list.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use crate::checker::Subscriptions;
 
 pub const PUBLISHERS: u32 = 2;
 /// Once all faults have ended, each client must finish its work within this time (G10).
-pub const DONE_WITHIN: Duration = Duration::from_secs(60);
+pub const DONE_WITHIN: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub struct Workload {

@@ -29,7 +29,7 @@ async fn properties_cross_protocols_in_both_directions() -> Result<()> {
     let mut amqp = connect(&mut cluster, follower).await?;
     let native = Client::connect(cluster.addresses()).await?;
 
-    let message = Message::new("native").with_priority(7)?.with_ttl(Duration::from_secs(600))?;
+    let message = Message::new("native").with_priority(7)?.with_ttl(Duration::from_mins(10))?;
     let message = message.with_header("region", "eu")?.with_header("reply-to", "answers")?;
     let producer = native.producer().to_queue(QUEUE).start().await?;
     producer.send_and_confirm(message.with_header("correlation-id", "42")?).await?;

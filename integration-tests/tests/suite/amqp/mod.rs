@@ -37,7 +37,7 @@ use bellwether_integration_tests::amqp::{Closed, Connection, Message, Route, Sco
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use serde_json::Value;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Three brokers with AMQP ports, on one ZooKeeper server. Leaderships stay where they are.
 fn setup() -> Setup {

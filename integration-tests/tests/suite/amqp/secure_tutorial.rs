@@ -14,7 +14,7 @@ use bellwether_integration_tests::process::Process;
 
 use super::tutorials::{TUTORIALS, blocks};
 
-const TIMEOUT: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_mins(4);
 
 /// The waits that the tutorial leaves to its reader.
 const AWAIT_ZOOKEEPER: &str =

@@ -131,7 +131,7 @@ async fn server_that_ignores_the_sasl_login_is_named_and_ends_no_session() {
     let sasl = || {
         let digest = Digest { user: "bellwether".to_owned(), password: "right".to_owned() };
         let servers = format!("{}/sasl", ensemble.connect_string());
-        let config = ZooKeeperConfig::new(&servers, std::time::Duration::from_secs(60)).unwrap();
+        let config = ZooKeeperConfig::new(&servers, std::time::Duration::from_mins(1)).unwrap();
         config.with_login(Login::Sasl(digest))
     };
     ensemble.restart_with_sasl("bellwether", "right").await.unwrap();

@@ -8,7 +8,7 @@ use tokio::process::Command;
 use super::scenario::Scenario;
 
 /// Allows for a three-second run, its one fault and the recovery on a busy machine.
-const RUN_TIMEOUT: Duration = Duration::from_secs(120);
+const RUN_TIMEOUT: Duration = Duration::from_mins(2);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chaos_attaches_to_an_existing_cluster_and_cleans_up() {

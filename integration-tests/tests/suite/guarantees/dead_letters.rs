@@ -162,7 +162,7 @@ async fn unroutable_dead_letters_wait_for_a_target_across_a_failover() {
     scenario.driver.declare_queue("graveyard", 3, None).await.unwrap();
     scenario.driver.bind("lost", "graveyard", "").await.unwrap();
     wait_for_dead_lettered(&scenario, "quotes", 100).await;
-    let taken = tokio::time::timeout(Duration::from_secs(60), scenario.drain("graveyard")).await;
+    let taken = tokio::time::timeout(Duration::from_mins(1), scenario.drain("graveyard")).await;
     assert_eq!(taken.unwrap(), (0..100).collect::<Vec<_>>());
 }
 

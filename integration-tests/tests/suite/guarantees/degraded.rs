@@ -14,7 +14,7 @@ use super::scenario::{Scenario, TIMEOUT, body};
 const QUEUE: &str = "orders";
 const STREAM: &str = "events";
 const SLOW_SYNC: Duration = Duration::from_millis(300);
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 /// Starts brokers whose lag limit and stall limit are far above [`SLOW_SYNC`].
 async fn start(threshold: &'static str, probation: &'static str) -> Scenario {

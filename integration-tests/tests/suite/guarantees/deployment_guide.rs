@@ -21,7 +21,7 @@ const RUNBOOKS: &str = include_str!("../../../../docs/runbooks.md");
 const FAILOVER: &str = include_str!("../../../../docs/use/test-a-failover.md");
 const BROKER_UNIT: &str = include_str!("../../../../deploy/systemd/bellwether.service");
 const PORTS: [u16; 7] = [7400, 7410, 5671, 15671, 2281, 2888, 3888];
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// Saves start-up time and disk space.
 const JAVA_OPTIONS: &str =
     "-Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Dzookeeper.preAllocSize=1024";

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::scenario::{Scenario, TIMEOUT};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 async fn next(consumer: &mut Consumer) -> Delivery {
     timeout(TIMEOUT, consumer.next()).await.expect("a delivery").unwrap().unwrap()

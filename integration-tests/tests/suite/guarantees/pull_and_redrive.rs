@@ -86,7 +86,7 @@ async fn ack_timeout_redelivers_to_another_consumer_across_a_failover() {
         (slow.next().await.unwrap().unwrap(), slow.next().await.unwrap().unwrap());
     let leader = scenario.cluster.kill_leader_of("jobs").await.unwrap();
     scenario.wait_for_new_leader("jobs", leader).await;
-    second.extend(Duration::from_secs(600)).await.unwrap();
+    second.extend(Duration::from_mins(10)).await.unwrap();
 
     let mut other = client.consumer("jobs").prefetch(10).start().await.unwrap();
     let taken = other.next().await.unwrap().unwrap();
@@ -262,7 +262,7 @@ async fn terminated_move_reports_the_messages_that_it_moved() {
     scenario.cluster.until("graveyard", "fully delivered", are_taken).await.unwrap();
     tool.terminate().unwrap();
     scenario.cluster.broker(stalled).disk_is_well().unwrap();
-    tool.end(Duration::from_secs(60)).await.unwrap();
+    tool.end(Duration::from_mins(1)).await.unwrap();
     let output = tool.tail();
     assert!(output.contains("50 messages were moved from queue graveyard to jobs"), "{output}");
     let are_there = |seen: &QueueView| seen.counts.ready == MESSAGES;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 /// The timeout of every wait in a scenario.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A cluster of three brokers and a client. It uses the shared standalone ZooKeeper server unless
 /// a test asks for another ensemble.

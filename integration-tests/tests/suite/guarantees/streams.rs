@@ -239,7 +239,7 @@ async fn stream_cannot_be_consumed_or_purged_and_its_deletion_ends_readers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_restore_a_stream_with_its_messages() {
-    let scenario = start(StreamOptions::default().max_age(Duration::from_secs(3_600))).await;
+    let scenario = start(StreamOptions::default().max_age(Duration::from_hours(1))).await;
     publish(&scenario, 0..20).await;
     let dir = tempfile::tempdir().unwrap();
     let [definitions, data] =

@@ -13,7 +13,7 @@ use bellwether_integration_tests::eventually::eventually;
 
 use super::scenario::{Scenario, body, number};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 pub(super) const DELAY_QUEUE: &str = "amq.bellwether.delayed.later";
 /// The length limit of the queue "full".
 const ROOM: u64 = 50;
@@ -195,7 +195,7 @@ async fn bound_stream_stores_a_scheduled_publish_at_once_and_the_queue_holds_it(
         app.bind("events", queue, "").await?;
     }
     let client = scenario.driver.client();
-    let message = || Message::new(body(7)).with_delay(Duration::from_secs(3_600)).unwrap();
+    let message = || Message::new(body(7)).with_delay(Duration::from_hours(1)).unwrap();
     let producer = client.producer().exchange("events").start().await?;
     producer.send(message()).await?.await?;
     assert_eq!(client.describe("reminders").await?.counts.delayed, 1);

@@ -15,7 +15,7 @@ use super::{client, open, setup, subscriber};
 const MIB: u64 = 1024 * 1024;
 const BODY_BYTES: u64 = 64 * 1024;
 const IN_FLIGHT: u64 = 32;
-const TIMEOUT: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_mins(4);
 
 /// A journal keeps up to `dead-bytes-max`, four spare segments, and two that are partly needed.
 const EMPTY_JOURNAL_BYTES_MAX: u64 = (384 + 6 * 64) * MIB;

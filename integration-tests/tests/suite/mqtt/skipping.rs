@@ -10,7 +10,7 @@ use bellwether_protocol::topic_log::QUEUE;
 
 use super::{client, start, subscriber};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const BURST: u64 = 20;
 
 /// Publishes to `topic` until a burst of messages adds at most two announcements to the log.

@@ -121,7 +121,7 @@ async fn disconnect_discards_the_will_although_the_outage_outlasts_the_hub() -> 
     for device in devices {
         device.disconnect().await?;
     }
-    eventually("the broker to close its connections", Duration::from_secs(120), async || {
+    eventually("the broker to close its connections", Duration::from_mins(2), async || {
         anyhow::ensure!(staying.ping().await.is_err(), "it still answers");
         Ok(())
     })

@@ -56,7 +56,7 @@ async fn a_new_queue_has_counts_although_its_first_sync_is_slow() -> Result<()> 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_broker_is_unknown_until_it_resumes() -> Result<()> {
     // The session outlasts the pause, so only the time limit of the statistics can end the wait.
-    let mut cluster = start(Duration::from_secs(60)).await?;
+    let mut cluster = start(Duration::from_mins(1)).await?;
     let (frozen, client) = lone_queue(&mut cluster).await?;
     let is_known = |page: &Page<QueueStats>| ready(page) == [Some(2)] && page.unanswered.is_empty();
     until("the count", async || all_queues(&client).await, is_known).await?;

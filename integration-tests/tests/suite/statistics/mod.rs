@@ -14,7 +14,7 @@ use bellwether_client::{Client, ErrorCode, QueryError};
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::eventually::eventually;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Three brokers with AMQP ports, on one ZooKeeper server. Leaderships stay where they are.
 async fn start(session_timeout: Duration) -> Result<Cluster> {

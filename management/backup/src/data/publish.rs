@@ -24,7 +24,7 @@ const WINDOW_MESSAGES: usize = 10_000;
 /// Effectively disables the per-message deadline. If one message timed out and later ones were
 /// stored, the restore could not resume in order. `--timeout` limits how long the restore may stall
 /// instead.
-const NO_DEADLINE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const NO_DEADLINE: Duration = Duration::from_hours(365 * 24);
 
 /// Publishes the messages that are not yet confirmed.
 pub async fn publish(

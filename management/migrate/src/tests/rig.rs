@@ -53,7 +53,7 @@ impl Rig {
             dropped_before: None,
         };
         let (sender, receiver) = mpsc::channel(100);
-        let stall_timeout = Duration::from_secs(600);
+        let stall_timeout = Duration::from_mins(10);
         Rig {
             options: Options { follow: false, window: 10, concurrency: 1, stall_timeout },
             plan: Plan { queues: queues.iter().map(queue).collect(), ..Plan::default() },
@@ -76,7 +76,7 @@ impl Rig {
         let context = Context { source, options, progress, stop, unfinished: Cell::default() };
         let jobs = self.plan.queues.iter().enumerate().map(|(at, queue)| Job::new(at, queue, self));
         let both = futures::future::join(run_jobs(&context, jobs.collect()), script);
-        tokio::time::timeout(Duration::from_secs(60), both).await.expect("the test hangs");
+        tokio::time::timeout(Duration::from_mins(1), both).await.expect("the test hangs");
         progress.queues()[0].clone()
     }
 

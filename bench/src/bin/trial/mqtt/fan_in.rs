@@ -19,7 +19,7 @@ use super::servers::Servers;
 const QUEUE: &str = "fan-in";
 const PREFETCH: u16 = 2_000;
 const ACK_INTERVAL: u64 = 100;
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
+const ACKNOWLEDGED_WITHIN: Duration = Duration::from_mins(1);
 
 pub async fn run(servers: &Servers, count: usize, window: u16, sample: Duration) -> Result<Rate> {
     let endpoint = servers.amqp.as_ref().context("this system has no queues")?;

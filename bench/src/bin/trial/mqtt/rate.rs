@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::servers::Servers;
 
 const WARM_UP: Duration = Duration::from_secs(2);
-const DRAINED_WITHIN: Duration = Duration::from_secs(60);
+const DRAINED_WITHIN: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Serialize)]

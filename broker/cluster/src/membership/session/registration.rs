@@ -475,7 +475,7 @@ mod tests {
                 cluster,
             };
             let registering = register(&coordinator, &registration, incarnation);
-            tokio::time::timeout(Duration::from_secs(60), registering).await
+            tokio::time::timeout(Duration::from_mins(1), registering).await
         };
         assert!(registers(1, WANTED).await.is_err(), "registration must wait");
         bellwether_coordinator::state_loss::accept(&*coordinator, WANTED).await.unwrap();

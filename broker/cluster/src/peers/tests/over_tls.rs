@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::config::tls::Tls;
 
-const VALIDITY: Duration = Duration::from_secs(3600);
+const VALIDITY: Duration = Duration::from_hours(1);
 
 /// A CA, and a directory for the certificates it issues.
 pub(super) struct TestCa {

@@ -47,7 +47,7 @@ const SEND_INTERVAL_MAX: Duration = Duration::from_millis(400);
 const LOCAL_PAUSE: Duration = Duration::from_secs(30);
 
 /// A connection without requests or consumers closes after this long.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_MAX: Duration = Duration::from_mins(1);
 
 /// The size of a read buffer. A new one is allocated when less than an eighth is left.
 const READ_BYTES: usize = 256 * 1024;

@@ -18,7 +18,7 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time on the leader after a follower has failed. It doubles with each further failure,
 /// because an attempt interrupts the deliveries.
 const FALLBACK_MIN: Duration = Duration::from_secs(1);
-const FALLBACK_MAX: Duration = Duration::from_secs(60);
+const FALLBACK_MAX: Duration = Duration::from_mins(1);
 /// A follower that has served for this long starts again from [`FALLBACK_MIN`].
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 

@@ -32,7 +32,7 @@ use super::*;
 use crate::metadata::test_support::{host, incarnation_of};
 
 /// Longer than any of the relay's timeouts.
-const TEST_TIMEOUT: Duration = Duration::from_secs(300);
+const TEST_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// A cluster of the brokers 2 and 3 with one queue.
 struct FakeCluster {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const DISTANCE_MAX_US: u32 = 100_000;
 
 /// The shortest round trip is kept for the current and the previous period of this length.
-const PERIOD: Duration = Duration::from_secs(300);
+const PERIOD: Duration = Duration::from_mins(5);
 
 /// The recent shortest round trips to one peer, in microseconds.
 #[derive(Debug, Default)]

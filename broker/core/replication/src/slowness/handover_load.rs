@@ -15,7 +15,7 @@ const CHANGES_MIN: u64 = 200;
 const LOAD_WINDOW: Duration = Duration::from_secs(5);
 
 /// How long after a verdict has begun or ended the changes are put down to it.
-const AFTERMATH: Duration = Duration::from_secs(120);
+const AFTERMATH: Duration = Duration::from_mins(2);
 
 /// Tells whether handovers explain this broker's delays and stalls.
 #[derive(Debug, Default)]

@@ -305,7 +305,7 @@ fn the_election_stagger_applies_only_to_the_leader_it_was_set_for() {
 fn a_silent_leader_does_not_trigger_a_campaign() {
     let mut two = Fixture::follower_of_three(2);
     two.handle(Event::OutboundDown { peer: incarnation(1) });
-    two.advance(Duration::from_secs(60));
+    two.advance(Duration::from_mins(1));
     assert_eq!(two.cas(), None);
 }
 
@@ -313,7 +313,7 @@ fn a_silent_leader_does_not_trigger_a_campaign() {
 fn a_replica_outside_the_isr_never_campaigns() {
     let mut three = Fixture::follower(3, &[1, 2]);
     three.handle(Event::SessionExpired { incarnation: incarnation(1) });
-    three.advance(Duration::from_secs(60));
+    three.advance(Duration::from_mins(1));
     assert_eq!(three.cas(), None);
 }
 
@@ -321,7 +321,7 @@ fn a_replica_outside_the_isr_never_campaigns() {
 fn an_isr_broker_with_a_replaced_disk_never_campaigns() {
     let mut two = Fixture::follower_with_store(2, 99, &[1, 2, 3]);
     two.handle(Event::SessionExpired { incarnation: incarnation(1) });
-    two.advance(Duration::from_secs(60));
+    two.advance(Duration::from_mins(1));
     assert_eq!(two.cas(), None);
 }
 

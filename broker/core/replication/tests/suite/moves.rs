@@ -157,7 +157,7 @@ fn leadership_moves_to_a_member_with_a_recovering_disk_only_once_it_is_ready() {
     let mut one = Fixture::leader_of_three();
     one.reads_state(on(&[3, 1, 2], three_in_sync()), 1);
     one.set_unready(&[3]);
-    one.advance(Duration::from_secs(60));
+    one.advance(Duration::from_mins(1));
     one.handle(Event::MoveLeadership);
     assert_eq!((one.cas(), one.leads()), (None, Some(Epoch(1))), "broker 3 would decline");
     one.set_unready(&[]);

@@ -311,7 +311,7 @@ fn a_live_but_silent_member_blocks_the_request() {
     let mut three = survivor();
     three
         .handle(Event::ForceLeader(ForceRequest { must_reply: vec![incarnation(2)], ..request() }));
-    three.advance(Duration::from_secs(60));
+    three.advance(Duration::from_mins(1));
     assert_eq!(refused(&three), ForceError::NoReply(incarnation(2)));
     assert!(refused(&three).to_string().contains("stop that broker permanently"));
     assert_eq!(three.guard_count(bellwether_replication::Guard::ForceRequiresAllReplies), 1);
@@ -327,7 +327,7 @@ fn a_broker_that_is_starting_with_an_isr_replica_blocks_the_request() {
     three
         .handle(Event::ForceLeader(ForceRequest { must_reply: vec![incarnation(2)], ..request() }));
     three.receives_no_position(incarnation(2), member(2), false);
-    three.advance(Duration::from_secs(60));
+    three.advance(Duration::from_mins(1));
     assert_eq!(refused(&three), ForceError::NoReply(incarnation(2)));
 }
 
@@ -343,7 +343,7 @@ fn a_reply_from_an_earlier_incarnation_does_not_count_for_the_live_one() {
     three.receives_no_position(incarnation(2), member(2), true);
     let emptied = Member { store: StoreId(Uuid::from_u128(22)), ..member(2) };
     three.receives_no_position(incarnation(2), emptied, false);
-    three.advance(Duration::from_secs(60));
+    three.advance(Duration::from_mins(1));
     assert_eq!(refused(&three), ForceError::NoReply(next_incarnation(2)));
 }
 
@@ -355,7 +355,7 @@ fn every_live_member_must_reply() {
         ..request()
     }));
     three.receives_no_position(incarnation(1), member(1), true);
-    three.advance(Duration::from_secs(60));
+    three.advance(Duration::from_mins(1));
     assert_eq!(refused(&three), ForceError::NoReply(incarnation(2)));
 }
 

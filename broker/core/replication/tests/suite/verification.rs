@@ -11,7 +11,7 @@ use crate::fixture::{Fixture, brokers, incarnation, member, next_incarnation, st
 const SHORT: u64 = 100;
 const FULL: u64 = 200;
 const MOMENT: Duration = Duration::from_millis(200);
-const REPLACE_AFTER: Duration = Duration::from_secs(600);
+const REPLACE_AFTER: Duration = Duration::from_mins(10);
 
 /// Broker 3 after a restart, with `end` records of epoch 1. The leader, broker 1, has died.
 fn restarted(end: u64, state: QueueState) -> Fixture {

@@ -15,7 +15,7 @@ const PROCESS_PAUSE_MIN: Duration = Duration::from_secs(1);
 pub const QUIET_AFTER: Duration = Duration::from_millis(2_500);
 /// How long a client may leave its output unread. A blocking client reads nothing while it
 /// processes a message, so this equals RabbitMQ's consumer timeout.
-pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+pub const UNREAD_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// What a check has found wrong with a client.
 #[derive(Debug, PartialEq, Eq)]

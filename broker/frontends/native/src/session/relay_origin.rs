@@ -11,7 +11,7 @@ const EXPIRED_RELAY_SILENCE_MAX: Duration = Duration::from_millis(1500);
 
 /// How long a connection from this broker may be silent. The broker is evidently not frozen, and
 /// sends itself few heartbeats.
-const LOCAL_RELAY_SILENCE_MAX: Duration = Duration::from_secs(3600);
+const LOCAL_RELAY_SILENCE_MAX: Duration = Duration::from_hours(1);
 
 /// What the catalog last showed of that broker. On a client's connection it never expires.
 #[derive(Default)]

@@ -60,7 +60,7 @@ async fn connection_is_closed_only_after_two_missed_heartbeats() {
 #[tokio::test(start_paused = true)]
 async fn broker_sends_heartbeats_at_the_interval_the_client_requested() {
     let mut world = World::before_hello(
-        Timing { heartbeat: Duration::from_secs(600), ..timing() },
+        Timing { heartbeat: Duration::from_mins(10), ..timing() },
         Limits::default(),
     )
     .await;

@@ -358,7 +358,7 @@ fn lease() -> Lease {
 
 fn grant(lease: &Lease) {
     let grants = LeaseGrants::none();
-    grants.extend(Instant::now() + Duration::from_secs(600));
+    grants.extend(Instant::now() + Duration::from_mins(10));
     Leases::default().grant(QueueId(uuid::Uuid::from_u128(1)), lease, vec![Arc::new(grants)]);
 }
 

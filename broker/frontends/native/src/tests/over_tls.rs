@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::*;
 
-const VALIDITY: Duration = Duration::from_secs(3600);
+const VALIDITY: Duration = Duration::from_hours(1);
 
 /// A client listener, and the CA that issues its certificates.
 struct Port {

@@ -37,7 +37,7 @@ const PART_BYTES_MAX: usize = 512 * 1024;
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long any other request waits for the log.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -357,7 +357,7 @@ async fn tombstone_waits_for_a_replaced_store_for_a_while_and_then_for_its_succe
         maintenance.run_batch(seen + Duration::from_secs(later)).await.unwrap();
         assert_eq!(waits_for(&one.session, id).await.unwrap()[0].store, Some(lost));
     }
-    maintenance.run_batch(seen + Duration::from_secs(600)).await.unwrap();
+    maintenance.run_batch(seen + Duration::from_mins(10)).await.unwrap();
     assert_eq!(waits_for(&one.session, id).await.unwrap()[0].store, store(2));
     let _its_shards = empty_shards(&two);
     until_left(&one.session, id, &[]).await;

@@ -29,7 +29,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Added for each paused replica, which limits a broker to 50 probes per second.
 const PROBE_SPACING: Duration = Duration::from_millis(20);
 /// How long a measured message size keeps a snapshot from being tried. Later messages may be smaller.
-const ESTIMATE_LIFETIME: Duration = Duration::from_secs(300);
+const ESTIMATE_LIFETIME: Duration = Duration::from_mins(5);
 
 /// What a follower knows about its lack of disk space.
 #[derive(Default)]

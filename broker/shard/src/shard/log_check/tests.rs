@@ -72,7 +72,7 @@ fn written(records: &[Record], checkpointed: usize) -> (CrashDisk, Queue) {
     logs.create(QUEUE);
     let mut machine = Queue::new();
     let mut checkpoint = None;
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
     for (number, record) in (1..).zip(records) {
         logs.append(Batch::encode(QUEUE, Epoch(1), machine.applied(), record));
         machine.apply(machine.applied(), record, &mut Vec::new()).unwrap();

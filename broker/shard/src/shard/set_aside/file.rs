@@ -158,7 +158,7 @@ fn check_name(name: &str) -> io::Result<()> {
 
 /// The queue and the number of messages.
 fn parse_name(name: &str) -> Option<(QueueId, Option<u64>)> {
-    let stem = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
+    let stem = name.strip_circumfix(PREFIX, SUFFIX)?;
     if !stem.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-') {
         return None;
     }

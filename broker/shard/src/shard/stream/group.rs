@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::shard::input::ConsumerKey;
 
 /// How long a member that must step down may go without settling or storing anything.
-pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How long the others keep their partitions while a member that has stepped down attaches again.
 /// Without this wait, its absence would cause the next handover, and so on forever.

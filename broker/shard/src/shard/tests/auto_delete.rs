@@ -5,7 +5,7 @@ use bellwether_protocol::client::Settlement;
 use super::super::input::DeletePermit;
 use super::*;
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 impl World {
     /// Asks the leader for permission to auto-delete the queue.
@@ -121,7 +121,7 @@ async fn auto_delete_waits_for_redirected_consumers_although_another_detaches() 
 /// (guarantee G1).
 #[tokio::test]
 async fn time_spent_isolated_does_not_count_as_unused() {
-    let (minutes, second) = (Duration::from_secs(120), Duration::from_secs(1));
+    let (minutes, second) = (Duration::from_mins(2), Duration::from_secs(1));
     for expires_ms in [None, Some(60_000)] {
         let mut world = World::new();
         (world.lifetime.expires_ms, world.lifetime.auto_delete) =

@@ -311,7 +311,7 @@ async fn newly_routable_dead_letters_are_sent_although_a_later_one_is_unroutable
     let later = world.end().0;
     world.takes(&[None]).await.unwrap();
     // Run a routing check now, so that the next is a second away however long the setup took.
-    let looked = Instant::now() + Duration::from_secs(600);
+    let looked = Instant::now() + Duration::from_mins(10);
     world.shard.turn(looked, WakeReason::Tick, [], []);
     world.mail.stray.store(later, Ordering::Relaxed);
     world.mail.bound.store(1, Ordering::Relaxed);

@@ -95,7 +95,7 @@ use bellwether_telemetry::health::Health;
 use bellwether_telemetry::metrics::Metrics;
 
 /// The timeout for every wait. A test that reaches it has failed.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn incarnation(broker: u32) -> BrokerIncarnation {
     BrokerIncarnation { broker: BrokerId(broker), incarnation: Incarnation(1) }

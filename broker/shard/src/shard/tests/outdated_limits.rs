@@ -12,7 +12,7 @@ pub(super) fn close_gate(world: &mut World) {
 
 pub(super) fn open_gate(world: &mut World) {
     let context = &mut world.shard.context;
-    context.environment.routing_gate.open_until(Some(context.now + Duration::from_secs(86_400)));
+    context.environment.routing_gate.open_until(Some(context.now + Duration::from_hours(24)));
     context.removals_wait_until = None;
 }
 
@@ -68,7 +68,7 @@ async fn removals_wait_briefly_after_the_gate_has_opened() {
     close_gate(&mut world);
     let context = &mut world.shard.context;
     let closed_at = context.now;
-    context.environment.routing_gate.open_until(Some(closed_at + Duration::from_secs(60)));
+    context.environment.routing_gate.open_until(Some(closed_at + Duration::from_mins(1)));
     context.begin(closed_at + Duration::from_millis(1));
     assert!(context.limits_may_be_outdated());
     context.begin(closed_at + Duration::from_secs(1));

@@ -474,7 +474,7 @@ async fn queue_is_not_deleted_while_a_move_from_it_is_pending() {
     let mut world = World::with_messages(2).await;
     // A slow disk lets enough ticks pass to record the commit in the coordinator. That change would
     // stay pending here, and block the delete for another reason.
-    let never = Instant::now() + Duration::from_secs(86_400);
+    let never = Instant::now() + Duration::from_hours(24);
     world.log_mut().set_commit_recorded_at(never);
     world.shard.ticks = 9;
     let moves = ConsumerTerms { moves: true, ..ConsumerTerms::default() };

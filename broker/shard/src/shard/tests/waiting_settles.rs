@@ -4,6 +4,7 @@
 use bellwether_journal::ReadResult;
 use bellwether_log::{Batch, RecordKind, StepAddress};
 use bellwether_protocol::client::{BackupStep, ConsumerTerms, QueueCounts, Settlement};
+use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::MessageBlock;
 use bytes::Bytes;
 
@@ -175,7 +176,7 @@ async fn consumer_is_closed_when_its_line_exceeds_the_limit() {
     world.shard.end_turn();
     world.await_attach(answer).unwrap();
     close_gate(&mut world);
-    let annotations = Bytes::from(vec![0; SETTLE_BYTES_MAX / 4]);
+    let annotations = Box::new(Bytes::from(vec![0; SETTLE_BYTES_MAX / 4]));
     for number in 1..=6 {
         let reject = settle(number, Settlement::Reject, (1, 2));
         world.sends_settles(vec![ConsumerSettle {

@@ -16,7 +16,7 @@ use crate::shard::log::{DeleteRequest, ReplicatedLog};
 /// How long an auto-delete queue waits for consumers that missed a takeover or were
 /// redirected, and for a consumer after a declare. This is twice the client's default timeout for
 /// finding a leader.
-const RECONNECT_GRACE: Duration = Duration::from_secs(60);
+const RECONNECT_GRACE: Duration = Duration::from_mins(1);
 
 /// How long an auto-delete queue waits after a relayed consumer has left, in case only its relay
 /// connection broke. If the client itself left, its broker deletes the queue at once.
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn expiry_counts_from_the_last_use() {
         let now = Instant::now();
-        let hour = Duration::from_secs(3_600);
+        let hour = Duration::from_hours(1);
         let mut unused = UsageTracker::new(now);
         assert_eq!(unused.delete_at(HOUR, false), Some(now + hour));
         unused.declared(now + hour / 2);

@@ -17,7 +17,7 @@ fn upload(metrics: &Arc<Metrics>, host: &str) -> Upload {
 
 fn slow_upload(metrics: &Arc<Metrics>, host: &str) -> Upload {
     let mut slow = upload(metrics, host);
-    slow.read_time = Duration::from_secs(600);
+    slow.read_time = Duration::from_mins(10);
     slow
 }
 

@@ -11,7 +11,7 @@ use bellwether_integration_tests::process::Process;
 /// Busy threads for each CPU.
 const THREADS_PER_CPU: usize = 6;
 /// The threads stop by themselves after this long, even if the fault is never healed.
-const LASTS_MAX: Duration = Duration::from_secs(60);
+const LASTS_MAX: Duration = Duration::from_mins(1);
 
 /// Starts `count` busy processes. They end when they are dropped, or with this process.
 pub fn busy_processes(count: u8, dir: &Path) -> Result<Vec<Process>> {

@@ -15,7 +15,7 @@ use super::disks::REPORTED_WITHIN;
 /// The scrub spreads a pass over 15 s, and yields to a busy disk.
 const FOUND_WITHIN: Duration = Duration::from_secs(90);
 /// The time within which a discarded replica must be rebuilt under load.
-const REBUILT_WITHIN: Duration = Duration::from_secs(60);
+const REBUILT_WITHIN: Duration = Duration::from_mins(1);
 /// The metric for corrupt replicas that are still in use.
 const KEPT_DAMAGED: &str = "bellwether_damaged_copies_kept";
 /// The metric for segments that are kept because a replica is corrupt.

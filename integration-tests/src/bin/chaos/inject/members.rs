@@ -10,7 +10,7 @@ use bellwether_integration_tests::eventually::eventually;
 use super::{FLOWING_WITHIN, Injector};
 
 /// The time within which replicas must leave a drained broker, or reach a new one, under load.
-pub(super) const MOVED_WITHIN: Duration = Duration::from_secs(120);
+pub(super) const MOVED_WITHIN: Duration = Duration::from_mins(2);
 
 impl Injector {
     pub(super) async fn swap_a_member(&mut self, place: usize, lasts: Duration) -> Result<()> {

@@ -38,7 +38,7 @@ use damage::{Damaged, LiveDamage};
 use crate::scenario::Scenario;
 
 /// Once everything is running again, flows that do not resume within this time are stuck (G10).
-const FLOWING_WITHIN: Duration = Duration::from_secs(60);
+const FLOWING_WITHIN: Duration = Duration::from_mins(1);
 
 /// Owns the cluster and injects faults into it.
 pub struct Injector {

@@ -41,7 +41,7 @@ impl World {
         let connector = Arc::clone(&self.connector);
         let joining = async move { connect_and_join(&connector, &guard, dir, wanted).await };
         let joined = tokio::spawn(async { joining.await.unwrap().1 });
-        tokio::time::sleep(Duration::from_secs(60)).await;
+        tokio::time::sleep(Duration::from_mins(1)).await;
         joined
     }
 

@@ -53,7 +53,7 @@ impl World {
         let guard = LossGuard::new(BrokerId(1), Arc::clone(&self.health), Vec::new)
             .with_copy(CopyCheck { copy: Arc::clone(&self.copy), starting: None });
         let waiting = guard.wait(&*self.session, CLUSTER);
-        matches!(tokio::time::timeout(Duration::from_secs(60), waiting).await, Ok(Ok(())))
+        matches!(tokio::time::timeout(Duration::from_mins(1), waiting).await, Ok(Ok(())))
     }
 
     async fn format(&self) -> u32 {

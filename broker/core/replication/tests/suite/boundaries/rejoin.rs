@@ -50,7 +50,7 @@ fn wait_doubles_with_each_departure_and_is_forgotten_after_a_quiet_minute() {
         assert_eq!(seconds_outside(&mut one), expected);
     }
     assert!(!one.wants_ticks());
-    one.advance(Duration::from_secs(60));
+    one.advance(Duration::from_mins(1));
     assert_eq!(seconds_outside(&mut one), 0);
 }
 

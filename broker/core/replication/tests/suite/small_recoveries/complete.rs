@@ -80,14 +80,14 @@ fn replica_that_lacks_a_message_is_not_complete() {
     let mut restart = Restart::after(1, &[2, 3], Some(1));
     restart.start(2);
     restart.start(3);
-    restart.cluster.settle(Duration::from_secs(3_600));
+    restart.cluster.settle(Duration::from_hours(1));
     assert_eq!(restart.leader(), None);
 }
 
 /// Its election would make the longer logs start over.
 #[test]
 fn short_complete_replica_that_boots_first_leaves_the_election_to_a_longer_log() {
-    for (min_isr, head_start) in [(1, None), (2, Some(Duration::from_secs(3_600)))] {
+    for (min_isr, head_start) in [(1, None), (2, Some(Duration::from_hours(1)))] {
         let mut restart = Restart::after(min_isr, &[3], None);
         restart.start(3);
         if let Some(time) = head_start {

@@ -15,7 +15,7 @@ use bellwether_replication::Event;
 use crate::cluster::{Cluster, Log, messages};
 use crate::fixture::state;
 
-const REPLACE_AFTER: Duration = Duration::from_secs(600);
+const REPLACE_AFTER: Duration = Duration::from_mins(10);
 /// A short log keeps its epoch start and its first message.
 const SHORT_RECORDS: usize = 2;
 

@@ -85,7 +85,7 @@ impl Server {
     ) -> Server {
         let addresses = Addresses { client: String::new(), peer: String::new() };
         let mut config = BrokerConfig::new(BrokerId(1), "unused".into(), addresses);
-        config.timing.handshake_timeout = Duration::from_secs(60);
+        config.timing.handshake_timeout = Duration::from_mins(1);
         configure(&mut config);
         let (broker, metrics) = (TestBroker::new().await, Arc::<Metrics>::default());
         let gate = Gate {

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-const VALIDITY: Duration = Duration::from_secs(3600);
+const VALIDITY: Duration = Duration::from_hours(1);
 
 /// A CA that issues the certificates of the broker and of its clients.
 struct Certificates {
