@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from harness import run_cli
-from harness.releases import archive, cluster, dev, standalone
+from harness.releases import archive, cluster, dev, jobs, standalone
 
 DEV_SCENARIOS = {"amqp": dev.fill_amqp, "features": dev.fill_features, "keys": dev.fill_keys}
 
@@ -18,10 +18,11 @@ def main() -> None:
         sys.exit(f"{fixture} exists. Only the release itself may write its fixture, and only once.")
     with tempfile.TemporaryDirectory() as temporary:
         directory = Path(temporary)
-        for name in ("cluster", "standalone", *DEV_SCENARIOS):
+        for name in ("cluster", "standalone", "jobs", *DEV_SCENARIOS):
             (directory / name).mkdir()
         cluster.record(directory / "cluster")
         standalone.record(directory / "standalone")
+        jobs.record(directory / "jobs")
         for name, fill in DEV_SCENARIOS.items():
             with ExitStack() as cleanup:
                 fill(dev.Dev(cleanup, directory / name))

@@ -24,8 +24,8 @@ class Standalone:
         self.cli = self._server.cli
         self.http = Http(f"http://{self._server.addresses['http']}", ADMIN)
 
-    def channel(self) -> Channel:
-        return Channel(self._cleanup, self._server.port("amqp"), ADMIN)
+    def channel(self, login: tuple[str, str] = ADMIN) -> Channel:
+        return Channel(self._cleanup, self._server.port("amqp"), login)
 
     def device(self, client_id: str, persistent: bool = False) -> MqttClient:
         url = f"mqtt://{self._server.addresses['mqtt']}"

@@ -1,6 +1,6 @@
 """Whatever a release has stored or backed up opens whole in the binary under test.
 
-Each release wrote its own fixture. The modules in releases/ show what it was told to store.
+Each release wrote its own fixture. The modules in harness/releases/ show what it was told to store.
 """
 
 import json
@@ -13,7 +13,7 @@ from datetime import UTC
 from pathlib import Path
 
 from harness import REPOSITORY, eventually
-from harness.releases import archive, cluster, dev, listing
+from harness.releases import archive, cluster, dev, jobs, listing
 from harness.releases.amqp import numbered
 from harness.releases.native import Session, protocol
 from harness.releases.standalone import Standalone
@@ -252,6 +252,34 @@ class StandaloneScenario:
         self.assertEqual(channel.consume("graveyard", 12), numbered("jobs", range(12)))
 
 
+class JobsScenario:
+    def test_failure_reasons_pending_results_and_updates_are_kept(self):
+        self.check_jobs(Standalone(self.cleanup, self.fixture / "jobs/data"))
+
+    def test_the_backup_of_jobs_restores_with_its_kept_messages(self):
+        """Only a restore starts the seven days of a kept message again."""
+        broker = Standalone(self.cleanup, self.fixture / "jobs/restored")
+        broker.cli("restore", "--all", str(self.fixture / "jobs/backup"), "--replace")
+        self.check_jobs(broker)
+        channel = broker.channel()
+        channel.declare("late")
+        channel.pika.queue_bind("late", "unbound")
+        self.assertEqual(channel.consume("late", jobs.JOBS), numbered("rejects", range(jobs.JOBS)))
+
+    def check_jobs(self, broker):
+        channel = broker.channel(jobs.NEW_LOGIN)
+        failed = channel.get_all("failed")
+        self.assertCountEqual([it[2].decode() for it in failed], numbered("mail", range(jobs.JOBS)))
+        for _, properties, _ in failed:
+            self.assertIn(jobs.REASON, properties.headers["x-failure-reason"])
+        self.assertEqual((channel.bodies("mail"), channel.bodies("orders")), ([], []))
+        invoices = channel.consume("invoices", jobs.RESULTS)
+        self.assertEqual(invoices, numbered("invoice", range(jobs.RESULTS)))
+        self.assertEqual(channel.bodies("edited"), numbered("edited", range(jobs.JOBS)))
+        for length in (5, 7):
+            channel.declare("edited", {"x-max-length": length})
+
+
 class Release_0_1_0(ClusterScenario, ReleaseTest):
     pass
 
@@ -287,6 +315,10 @@ class Release_0_1_7(Release_0_1_5):
 
 
 class Release_0_1_8(Release_0_1_5):
+    pass
+
+
+class Release_0_1_9(AmqpScenario, JobsScenario, Release_0_1_5):
     pass
 
 
