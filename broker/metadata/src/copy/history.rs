@@ -1,5 +1,5 @@
-//! Keeps the identity of the tree's history in the copy, once the cluster's format keeps out
-//! brokers that cannot read it. A standalone broker has none, because its tree cannot fork.
+//! Keeps the identity of the tree's history in the copy. A standalone broker has none,
+//! because its tree cannot fork.
 
 use std::io;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl MetadataCopy {
         Ok(())
     }
 
-    /// Reads the history again, or begins it if the upgrade has been finalized.
+    /// Reads the history again, or begins it if the tree has none.
     pub(super) async fn follow_history(
         &self,
         session: &dyn Coordinator,

@@ -1,6 +1,5 @@
-//! The check after the commit, for a publish that the leader has not decided at its append: before
-//! an upgrade is finalized, while a hub loads, near a shared limit, and for a resend whose answer is
-//! forgotten.
+//! The check after the commit, for a publish that the leader has not decided at its append: while
+//! a hub loads, near a shared limit, and for a resend whose answer is forgotten.
 //!
 //! The confirm waits until this broker's hub has applied the publish. A message is then refused if
 //! one of its own sessions has dropped anything meanwhile, which may have been another message.

@@ -104,8 +104,8 @@ impl Import {
         let saved = spawn_blocking(move || Machine::restore(node, &snapshot)).await;
         let saved = saved.map_err(|_| unavailable())?.map_err(invalid)?;
         if saved.rules() > hub.machine().rules() {
-            let text = "the saved sessions need a newer metadata format; upgrade all brokers, and \
-                        run `bellwether cluster finalize-upgrade`";
+            let text =
+                "the topic log has yet to switch to the rules of the saved sessions; try again";
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
         }
         let compare = move |machine: &Machine| {

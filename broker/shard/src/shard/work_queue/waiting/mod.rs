@@ -142,7 +142,9 @@ impl WaitingSettles {
                 false => self.turns.push_back(key),
             }
             self.uncount(&settle);
-            if let (Some(why), Some(step)) = (failure, &mut settle.step) {
+            if let (Some(why), Some(step)) = (failure, &mut settle.step)
+                && step.messages.is_ok()
+            {
                 step.messages = Err(why);
             }
             let now_ms = log.led_for_ms(ctx.now);
