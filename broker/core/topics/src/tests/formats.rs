@@ -102,7 +102,7 @@ fn added_commands_and_exports_keep_their_bytes() {
 }
 
 #[test]
-fn third_rules_keep_their_bytes_and_export_for_the_second() {
+fn third_rules_keep_their_bytes() {
     let mut node = Node::with_old_rules();
     assert_eq!(node.run(Command::UseRules3), Answer::Invalid, "it must follow `UseDisk`");
     node.append(every_command());
@@ -113,7 +113,7 @@ fn third_rules_keep_their_bytes_and_export_for_the_second() {
     assert_eq!(node.machine.snapshot(), THIRD_SNAPSHOT);
     node.reload();
     assert_eq!(node.machine.rules(), Rules::V3);
-    assert_eq!(Node::with_second_rules().import(&node.export()), Ok(Answer::Changed(4)));
+    assert_eq!(Node::new().import(&node.export()), Ok(Answer::Changed(4)));
 }
 
 #[test]

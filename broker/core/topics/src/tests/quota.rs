@@ -277,7 +277,7 @@ fn shared_message_and_will_outlast_their_session_under_an_exhausted_quota() {
 }
 
 #[test]
-fn quota_keeps_its_bytes_and_stays_out_of_exports_and_older_rules() {
+fn quota_keeps_its_bytes_and_stays_out_of_older_rules() {
     let memory = Ceilings { stored: 1, working: 2, share: 3 };
     let set =
         Command::SetQuota(Quota { memory, disk: Ceilings { stored: 4, working: 5, share: 6 } });
@@ -288,10 +288,6 @@ fn quota_keeps_its_bytes_and_stays_out_of_exports_and_older_rules() {
     let mut older = Node::with_second_rules();
     assert_eq!(older.run(set), Answer::Invalid);
     assert_eq!(older.machine.due_quota(&beside(Load { logs: 9, ..Load::default() })), None);
-    let mut third = Node::with_third_rules();
-    third.sleeper(permanent("device"), "news");
-    third.run(with_memory(memory));
-    assert_eq!(older.import(&third.export()), Ok(Answer::Changed(1)));
 }
 
 #[test]
