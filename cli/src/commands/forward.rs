@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use bellwether_client::{
-    Client, Delivery, ExchangeName, Message, Outcome, QueueName, RoutingKey, SettleError, Step,
+    Client, Delivery, ErrorCode, ExchangeName, Message, Outcome, QueueName, RoutingKey,
+    SettleError, Step,
 };
 use bytes::Bytes;
 use clap::Args;
@@ -91,7 +92,13 @@ impl<'a> Forwarder<'a> {
         let step = self.step(&delivery, output)?;
         let offset = delivery.offset();
         let Err(error) = delivery.finish(step).await else { return Ok(true) };
-        if !self.follow && matches!(error, SettleError::Refused { .. }) {
+        let ends_command = match &error {
+            SettleError::Refused { code, .. } => {
+                !self.follow || *code == ErrorCode::UnsupportedVersion
+            }
+            _ => false,
+        };
+        if ends_command {
             return Err(Failure::NotDone(format!(
                 "the output was not forwarded, and the message stays in its queue: {error}"
             )));

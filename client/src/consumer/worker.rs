@@ -14,6 +14,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bellwether_protocol::client::Settlement;
+use bellwether_protocol::error::ErrorBody;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span};
 
 use super::{Consumer, Delivery, HandlerError, HandlerLimit, Settled, Step};
-use crate::error::{ConsumeError, SettleError};
+use crate::error::{CallError, ConsumeError, ErrorCode, SettleError};
 use crate::producer::as_own_sender;
 use crate::runtime::{FOREVER, Yielder};
 use crate::spans;
@@ -275,7 +276,12 @@ impl<'a> Worker<'a> {
                     ended = Some(Ok(()));
                 }
                 () = &mut cut_off, if ended.is_some() && !limits.shutdown.is_cancelled() => {}
-                () = confirms.next(), if !confirms.pending.is_empty() => {}
+                () = confirms.next(), if !confirms.pending.is_empty() => {
+                    if ended.is_none() && let Some(error) = confirms.unsupported.take() {
+                        consumer.inbox.stop();
+                        ended = Some(Err(CallError::Refused(error).into()));
+                    }
+                }
                 next = consumer.next(), if ended.is_none() && has_room => match next {
                     Some(Ok(delivery)) => {
                         let delivery = Arc::new(delivery);
@@ -403,12 +409,14 @@ struct Confirms<'a> {
     pending: VecDeque<(u64, Verdict, Settled)>,
     summary: WorkerSummary,
     on_error: SettleErrorCallback<'a>,
+    /// A refusal that only an upgrade ends. Every further message would fail alike.
+    unsupported: Option<ErrorBody>,
 }
 
 impl<'a> Confirms<'a> {
     fn new(on_error: SettleErrorCallback<'a>) -> Confirms<'a> {
         let summary = WorkerSummary::default();
-        Confirms { pending: VecDeque::new(), summary, on_error }
+        Confirms { pending: VecDeque::new(), summary, on_error, unsupported: None }
     }
 
     /// Returns the handler's panic, if that is how it has ended.
@@ -452,6 +460,11 @@ impl<'a> Confirms<'a> {
             (Ok(()), Verdict::Reject) => self.summary.rejected += 1,
             (Err(error), _) => {
                 self.summary.unconfirmed += 1;
+                if let SettleError::Refused { code, message } = &error
+                    && *code == ErrorCode::UnsupportedVersion
+                {
+                    self.unsupported = Some(ErrorBody::not_done(*code, message.clone()));
+                }
                 (self.on_error)(*offset, error);
             }
         }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use bellwether_client::{Consumer, Delivery, ErrorCode, HandlerError, Outcome, SettleError, Step};
+use bellwether_client::{
+    ConsumeError, Consumer, Delivery, ErrorCode, HandlerError, Outcome, SettleError, Step,
+};
 use bellwether_protocol::client::{self as wire, BrokerFrame, ClientFrame, Settlement};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange};
@@ -158,4 +160,21 @@ async fn handler_error_requeues_or_rejects_with_its_reason() {
         assert_eq!(settle.failure.unwrap().reason.as_deref(), Some(reason));
     }
     worker.abort();
+}
+
+#[tokio::test]
+async fn worker_ends_at_a_refusal_that_only_an_upgrade_ends() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker, client_builder()).await;
+    let (consumer, handle) = consuming(&mut session, client.consumer("orders")).await;
+    session.deliver(handle, 1, 100, &["a"]).await;
+    let worker = tokio::spawn(consumer.worker().run_steps(async |_| Ok(invoice())));
+    let number = step(&mut session).await.number;
+    refuse(&mut session, handle, number, ErrorCode::UnsupportedVersion).await;
+    let requeue = session.settle().await;
+    assert_eq!(requeue.settlement, Settlement::Return);
+    session.settled(handle, requeue.number).await;
+    session.detach().await;
+    let error = soon("the end", worker).await.unwrap().unwrap_err();
+    assert!(matches!(error, ConsumeError::Refused { code: ErrorCode::UnsupportedVersion, .. }));
 }
