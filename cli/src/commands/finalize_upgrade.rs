@@ -15,8 +15,8 @@ pub async fn run(client: &Client, json: bool) -> Result<(), Failure> {
     // An older broker finalizes its own upgrade, which a waiting broker of this release asks for.
     if format < FORMAT && !changed {
         return Err(Failure::NotDone(format!(
-            "the broker that answered runs an older version, which lacks format {FORMAT}; upgrade \
-             all brokers, then run this command again"
+            "the broker that answered runs an older version, whose upgrade is already finalized \
+             (format {format}). For format {FORMAT}, upgrade all brokers, then run this command again"
         )));
     }
     if json {
