@@ -11,7 +11,6 @@ use bellwether_protocol::message::{
 };
 use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, QueueName, RoutingKey};
 use bellwether_protocol::topic_log::is_topic_log_id;
-use bellwether_telemetry::memory::Pool;
 use bellwether_telemetry::traces::{Parent, Step, Traces};
 use bytes::Bytes;
 use opentelemetry::KeyValue;
@@ -235,7 +234,7 @@ impl Admission {
     /// Admits the growth of a transaction to `bytes`.
     pub fn transaction(&self, bytes: u64) -> Result<(), Refusal> {
         let max = self.connection.transaction_bytes_max;
-        if bytes <= max && !self.metrics().memory.is_full(Pool::Connections) {
+        if bytes <= max && self.metrics().memory.has_room_for_transaction(bytes) {
             return Ok(());
         }
         let text = format!(

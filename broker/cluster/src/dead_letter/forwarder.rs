@@ -94,7 +94,7 @@ impl Forwarder {
                     Ok(()) => self.transfers.recheck_leaders(&self.catalog),
                     Err(_) => return,
                 },
-                () = sleep_until(self.transfers.wake_at()) => {}
+                () = sleep_until(self.transfers.wake_at(Instant::now())) => {}
                 () = stop.cancelled() => return,
             }
             self.advance().await;
@@ -134,6 +134,10 @@ impl Forwarder {
         let now = Instant::now();
         for (token, result) in self.inbox.drain() {
             self.transfers.handle_outcome(now, token, result);
+        }
+        let due = self.transfers.take_due();
+        if !due.is_empty() {
+            self.send(due).await;
         }
         for (queue, carried) in self.transfers.take_finished(now) {
             let shard = self.shards.shard_of(queue);

@@ -19,7 +19,7 @@ use bellwether_shard::publish::{Dispatch, LeaderLookup, LeaderTerm, Leadership, 
 use bellwether_shard::shard::dead_letter_port::{
     Obstacle, SourceQueue, TransferRequest, TransferResult,
 };
-use bellwether_telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{MemoryCharge, Pool, PoolLimits};
 use bellwether_telemetry::metrics::Metrics;
 
 use super::batches::build_batches;
@@ -246,7 +246,23 @@ fn full_target_reports_how_far_it_got_and_the_others_get_everything() {
         sent.into_iter().partition(|one| one.queue == GRAVEYARD && one.chained);
     refused.into_iter().chain(stored).for_each(|one| world.answer(one));
     assert_eq!(world.unfinished(), [(GRAVEYARD, 102, "QueueFull".into())]);
-    assert_eq!((world.has_stored(AUDIT).len(), world.rounds.wake_at()), (4, None));
+    assert_eq!((world.has_stored(AUDIT).len(), world.rounds.wake_at(world.now)), (4, None));
+}
+
+#[test]
+fn targets_get_their_copies_one_after_the_other_when_memory_is_short() {
+    let mut world = World::new(&[GRAVEYARD, AUDIT]);
+    world.full_from.insert(GRAVEYARD, Seq(0));
+    let body = "x".repeat(10_000);
+    let request = transfer_request(&[&[&body]], &[GRAVEYARD, AUDIT]);
+    request.memory.metrics().memory.set_limits(PoolLimits::split(1_000, 0, 0));
+    let [first] = world.send(request).try_into().unwrap();
+    assert!(world.rounds.take_due().is_empty());
+    world.answer(first);
+    let [second] = world.rounds.take_due().try_into().unwrap();
+    world.answer(second);
+    assert_eq!(world.has_stored(AUDIT), [(100, body.as_str())]);
+    assert_eq!(world.unfinished(), [(GRAVEYARD, 0, "QueueFull".to_owned())]);
 }
 
 #[test]
@@ -406,9 +422,9 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
 fn unanswered_transfer_times_out_on_an_idle_broker() {
     let mut world = World::new(&[GRAVEYARD]);
     world.send(transfer_request(&[&["a"]], &[GRAVEYARD]));
-    world.advance(world.rounds.wake_at().unwrap() - world.now);
+    world.advance(world.rounds.wake_at(world.now).unwrap() - world.now);
     assert_eq!(world.unfinished(), [(GRAVEYARD, 0, "TimedOut".into())]);
-    assert_eq!(world.rounds.wake_at(), None);
+    assert_eq!(world.rounds.wake_at(world.now), None);
 }
 
 /// One transfer has a dead letter for each of two queues, and the second queue answers first. If

@@ -2,7 +2,8 @@
 //! target, and reports how far each target got. Retries are up to the source queue, so a blocked
 //! target holds nothing here. It has no clock, socket or task.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -13,7 +14,7 @@ use bellwether_shard::publish::{Dispatch, LeaderLookup, Leadership, RunLimit};
 use bellwether_shard::shard::dead_letter_port::{
     Obstacle, TransferRequest, TransferResult, Unfinished,
 };
-use bellwether_telemetry::memory::MemoryCharge;
+use bellwether_telemetry::memory::{COPY_RETRY_INTERVAL, Copies, CopyCharge, MemoryCharge};
 
 use super::attempt::Attempt;
 use super::batches::{OutgoingBatch, build_batches};
@@ -50,11 +51,40 @@ struct Active {
     source: QueueId,
     /// The attempts that are not over, by their first token.
     attempts: BTreeMap<u64, Attempt>,
+    /// The publishes that wait for memory for their copies, in order.
+    unsent: VecDeque<Dispatch>,
+    copies: Option<Arc<Copies>>,
+    /// The copies of the unanswered publishes, by token.
+    sent: HashMap<u64, CopyCharge>,
     result: TransferResult,
     timeout: Duration,
     /// `timeout` after the last answer.
     deadline: Instant,
     _held: MemoryCharge,
+}
+
+impl Active {
+    /// Moves the publishes for whose copies there is memory to `out`.
+    fn take_due(&mut self, out: &mut Vec<Dispatch>) {
+        if self.unsent.is_empty() {
+            return;
+        }
+        let is_open = |token: u64| {
+            let attempt = self.attempts.range(..=token).next_back();
+            attempt.is_some_and(|(_, attempt)| token < attempt.end_token())
+        };
+        self.sent.retain(|token, _| is_open(*token));
+        while let Some(next) = self.unsent.pop_front() {
+            if !is_open(next.token) {
+                continue;
+            }
+            let Some(copy) = Copies::take(self.copies.as_ref(), next.messages.len() as u64) else {
+                return self.unsent.push_front(next);
+            };
+            self.sent.insert(next.token, copy);
+            out.push(next);
+        }
+    }
 }
 
 /// All transfers in progress on this broker.
@@ -73,13 +103,24 @@ impl Transfers {
         self.active.len() < ACTIVE_MAX
     }
 
-    /// When the next request times out.
+    /// When the next request times out, or looks for memory again.
     #[must_use]
-    pub fn wake_at(&self) -> Option<Instant> {
-        self.active.values().map(|active| active.deadline).min()
+    pub fn wake_at(&self, now: Instant) -> Option<Instant> {
+        let due = |active: &Active| match active.unsent.is_empty() {
+            true => active.deadline,
+            false => active.deadline.min(now + COPY_RETRY_INTERVAL),
+        };
+        self.active.values().map(due).min()
     }
 
-    /// Starts a request, and returns the publishes to send in order.
+    /// The publishes that have waited for memory and may be sent now, in order.
+    pub fn take_due(&mut self) -> Vec<Dispatch> {
+        let mut due = Vec::new();
+        self.active.values_mut().for_each(|active| active.take_due(&mut due));
+        due
+    }
+
+    /// Starts a request, and returns the publishes to send now, in order.
     ///
     /// # Errors
     /// If the batches do not decode as messages.
@@ -125,10 +166,21 @@ impl Transfers {
         }
         let TransferRequest { timeout, mut memory, .. } = request;
         memory.set(batches.iter().map(|batch| batch.messages.len() as u64).sum());
-        let deadline = now + timeout;
-        self.active
-            .insert(key, Active { source, attempts, result, timeout, deadline, _held: memory });
-        Ok(out)
+        let mut active = Active {
+            source,
+            copies: Copies::of(memory.metrics(), memory.bytes(), attempts.len()),
+            attempts,
+            unsent: out.into(),
+            sent: HashMap::new(),
+            result,
+            timeout,
+            deadline: now + timeout,
+            _held: memory,
+        };
+        let mut due = Vec::new();
+        active.take_due(&mut due);
+        self.active.insert(key, active);
+        Ok(due)
     }
 
     /// Decides whether a target that the catalog lacks is deleted.
@@ -154,6 +206,7 @@ impl Transfers {
     /// Handles a leader's outcome. Those of abandoned attempts are ignored.
     pub fn handle_outcome(&mut self, now: Instant, token: u64, result: Result<(), ErrorBody>) {
         let Some((_, active)) = self.active.range_mut(..token).next_back() else { return };
+        active.sent.remove(&token);
         let found = active.attempts.range_mut(..=token).next_back();
         let Some((&key, attempt)) = found.filter(|(_, it)| token < it.end_token()) else { return };
         active.deadline = now + active.timeout;

@@ -110,8 +110,10 @@ impl Reassembler {
         last: bool,
         bytes: &Bytes,
     ) -> Result<Option<PeerFrame>, ReassemblyError> {
+        // A buffer that grew would hold its bytes twice while it moves.
+        let length = || Batch::length(bytes).unwrap_or(0).min(BATCH_BYTES_MAX);
         let (of_queue, of_epoch, batch) =
-            self.batch.get_or_insert_with(|| (queue, epoch, BytesMut::new()));
+            self.batch.get_or_insert_with(|| (queue, epoch, BytesMut::with_capacity(length())));
         if (*of_queue, *of_epoch) != (queue, epoch) {
             return Err(ReassemblyError::Mixed { expected: *of_queue, found: queue });
         }

@@ -64,6 +64,11 @@ pub(super) trait ClusterView: Send + Sync {
         false
     }
 
+    /// Whether a limit or the TTL of the queue could remove a message that returns to it.
+    fn may_drop_returned(&self, _queue: QueueId) -> bool {
+        false
+    }
+
     /// Whether the view may lack recent changes.
     fn may_be_stale(&self) -> bool {
         false
@@ -80,6 +85,13 @@ impl ClusterView for Catalog {
             | Leadership::Stopped
             | Leadership::Deleted) => known,
         }
+    }
+
+    fn may_drop_returned(&self, queue: QueueId) -> bool {
+        self.effective_queue(queue).is_none_or(|queue| {
+            let limits = &queue.limits;
+            limits.max_length.or(limits.max_bytes).or(limits.message_ttl_ms).is_some()
+        })
     }
 
     fn read_follower(&self, stream: QueueId) -> Option<BrokerIncarnation> {

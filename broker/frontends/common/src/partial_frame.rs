@@ -6,10 +6,13 @@ use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::BrokerConfig;
 use bellwether_protocol::pace::Pace;
-use bellwether_telemetry::memory::{Upload, Uploader};
+use bellwether_telemetry::memory::{
+    Pool, SMALL_MESSAGE_BYTES_MAX, Upload, Uploader, has_room_for_message,
+};
 use bellwether_telemetry::metrics::Metrics;
 
-/// Input beyond this size belongs to the pool for large frames.
+/// Input beyond this size belongs to the pool for large frames. While memory is short, so does all
+/// input beyond a small message.
 const LARGE_BYTES: u64 = 128 * 1024;
 /// How far the frames that cannot wait may exceed the pool.
 const OVERDRAFT_FACTOR: u64 = 2;
@@ -47,12 +50,21 @@ impl PartialFrame {
         self.upload.as_ref().map_or(0, Upload::bytes)
     }
 
+    /// Whether the read buffers or the unanswered publishes have used up their memory.
+    pub fn is_memory_short(&self) -> bool {
+        self.metrics.memory.is_full(Pool::Connections)
+            || !has_room_for_message(&self.metrics, LARGE_BYTES)
+    }
+
     /// Records the size of the unparsed input. Returns whether there is memory to read more.
     pub fn update(&mut self, bytes: u64) -> Result<bool, &'static str> {
-        if bytes < self.bytes() || bytes <= LARGE_BYTES {
+        if bytes < self.bytes() {
             self.finish();
         }
-        if bytes <= LARGE_BYTES {
+        let is_ordinary =
+            || bytes <= SMALL_MESSAGE_BYTES_MAX || bytes <= LARGE_BYTES && !self.is_memory_short();
+        if self.bytes() == 0 && is_ordinary() {
+            self.finish();
             return Ok(true);
         }
         let memory = &self.metrics.memory;
@@ -109,7 +121,7 @@ impl PartialFrame {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_telemetry::memory::{Pool, PoolLimits};
+    use bellwether_telemetry::memory::PoolLimits;
 
     use super::*;
     use crate::test_config;
@@ -130,6 +142,17 @@ mod tests {
         assert!(first.update(3 * pool).unwrap_err().contains("memory-limit"));
         assert_eq!(second.update(LARGE_BYTES + 1), Ok(true));
         assert_eq!((second.update(0), metrics.memory.total()), (Ok(true), 0));
+    }
+
+    #[test]
+    fn only_a_small_message_is_read_while_publishes_have_used_up_their_memory() {
+        let metrics = Arc::<Metrics>::default();
+        metrics.memory.set_limits(PoolLimits::split(96 << 20, 1 << 20, 1 << 20));
+        let mut one = frame(&metrics);
+        metrics.publish_bytes_in_flight.set(96 << 20);
+        assert_eq!((one.update(8_000), one.update(20_000)), (Ok(true), Ok(false)));
+        metrics.publish_bytes_in_flight.set(0);
+        assert_eq!((one.update(20_000), one.bytes()), (Ok(true), 0));
     }
 
     #[test]

@@ -17,6 +17,10 @@ use bellwether_protocol::names::{RoutingKey, VirtualHost};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::inline_task::InlineTask;
 use bellwether_shard::shard::input::PublishOrigin;
+use bellwether_telemetry::memory::{
+    LARGE_MESSAGE_BYTES, SENT_PUBLISH_WEIGHT, SMALL_MESSAGE_BYTES_MAX,
+};
+use bellwether_telemetry::metrics::Metrics;
 use bellwether_topics::Address;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -44,6 +48,7 @@ pub(super) type Publishers = Mutex<HashMap<VirtualHost, Arc<Publisher>>>;
 /// The publisher of one virtual host.
 pub(super) struct Publisher {
     state: Mutex<State>,
+    metrics: Arc<Metrics>,
     outcomes: Arc<Outcomes>,
     command_outcomes: Arc<Outcomes>,
 }
@@ -176,6 +181,7 @@ impl Publisher {
             });
             let publisher = Arc::new(Publisher {
                 state,
+                metrics: Arc::clone(&service.metrics),
                 outcomes: Arc::default(),
                 command_outcomes: Arc::default(),
             });
@@ -223,6 +229,13 @@ impl Publisher {
             }
             if let Some(awaited) = extras.awaited {
                 outbound.finish_with_last(route, awaited);
+            }
+            // Every ready connection runs before the task counts this message and its copy.
+            if message.bytes() > SMALL_MESSAGE_BYTES_MAX {
+                let bytes = message.bytes()
+                    + (SENT_PUBLISH_WEIGHT - 1) * message.bytes().min(LARGE_MESSAGE_BYTES);
+                self.metrics.publish_bytes_in_flight.add(bytes);
+                state.counted_bytes += bytes;
             }
         }
     }

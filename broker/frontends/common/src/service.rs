@@ -213,7 +213,9 @@ impl Service {
 
     /// An empty [`Outbound`] for clients' messages.
     pub fn new_outbound(&self) -> Outbound {
-        Outbound::new(Arc::clone(&self.producers)).with_traces(self.traces.clone())
+        Outbound::new(Arc::clone(&self.producers))
+            .with_metrics(Some(Arc::clone(&self.metrics)))
+            .with_traces(self.traces.clone())
     }
 
     /// The batches that all their queues have answered. Their publish spans end here.

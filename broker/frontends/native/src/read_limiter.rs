@@ -37,6 +37,8 @@ pub(super) struct ReadLimiter {
     wanted_bytes: u64,
     /// When the reservation is next retried.
     upload_check_at: Instant,
+    /// Whether the connection has a producer. No other has frames that wait for publishes.
+    pub has_producers: bool,
     /// While set, incoming data stays in the socket.
     paused: bool,
     /// The read buffer, excluding the part covered by a reservation.
@@ -54,6 +56,7 @@ impl ReadLimiter {
             upload: None,
             wanted_bytes: 0,
             upload_check_at: Instant::now(),
+            has_producers: false,
             paused: false,
             buffer_memory: MemoryCharge::new(metrics, Pool::Connections, 0),
             request_memory: MemoryCharge::new(metrics, Pool::Requests, 0),
@@ -94,6 +97,7 @@ impl ReadLimiter {
 
     fn reserve_buffer(&mut self) {
         let upload = self.upload.get_or_insert_with(|| self.uploader.begin());
+        upload.holds_messages = self.has_producers;
         if !upload.grow(self.wanted_bytes, self.frame_bytes as u64) {
             self.upload_check_at = Instant::now() + UPLOAD_RETRY_INTERVAL;
             self.restart_timeout();
@@ -106,7 +110,8 @@ impl ReadLimiter {
         }
     }
 
-    /// Waits until a reservation that is waiting is granted. Cancel-safe.
+    /// Waits until a reservation that is waiting is granted, or is found to wait for the broker's
+    /// publishes. That wait is backpressure, and restarts the timeout too. Cancel-safe.
     pub async fn room(&mut self) {
         let Some(upload) = self.upload.as_mut().filter(|upload| upload.is_waiting()) else {
             return pending().await;
@@ -115,6 +120,9 @@ impl ReadLimiter {
             sleep_until(self.upload_check_at).await;
             self.upload_check_at = Instant::now() + UPLOAD_RETRY_INTERVAL;
             upload.grow(self.wanted_bytes, self.frame_bytes as u64);
+            if upload.waits_for_publishes(self.frame_bytes as u64) {
+                break;
+            }
         }
         self.restart_timeout();
     }

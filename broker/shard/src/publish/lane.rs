@@ -23,6 +23,7 @@ use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_protocol::publishing_ids::PublishingIds;
+use bellwether_telemetry::memory::{COPY_RETRY_INTERVAL, Copies, CopyCharge};
 
 use super::ports::{LeaderLookup, LeaderTerm, Leadership};
 use super::sequence_gap::SequenceGap;
@@ -79,6 +80,8 @@ pub(super) struct Part {
     /// When the client library accepted the messages. TTLs count from here.
     created_at: Instant,
     pub received_at: Instant,
+    /// Shared by the parts of the frame.
+    copies: Option<Arc<Copies>>,
     attempt: Option<Attempt>,
     /// An earlier attempt ended with an unknown outcome.
     maybe_stored: bool,
@@ -86,10 +89,11 @@ pub(super) struct Part {
     last_error: Option<ErrorBody>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Attempt {
     token: u64,
     chained: bool,
+    _copy: CopyCharge,
 }
 
 impl Part {
@@ -99,6 +103,7 @@ impl Part {
         frame: &Publish,
         may_be_rerouted: bool,
         received_at: Instant,
+        copies: Option<Arc<Copies>>,
     ) -> Part {
         Part {
             frame_id,
@@ -114,10 +119,15 @@ impl Part {
             messages: frame.messages.clone(),
             created_at: instant_before(received_at, frame.waited_ms),
             received_at,
+            copies,
             attempt: None,
             maybe_stored: false,
             last_error: None,
         }
+    }
+
+    fn is_sent_as(&self, token: u64) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| attempt.token == token)
     }
 
     fn last(&self) -> Seq {
@@ -178,6 +188,10 @@ pub(super) struct Lane {
     leader_changed_at: Option<Instant>,
     /// Nothing is sent before this time.
     backoff_until: Option<Instant>,
+    /// Set while the next part waits for memory for its copy.
+    memory_check_at: Option<Instant>,
+    /// When the first part last waited for that. The wait does not count toward a timeout.
+    awaited_memory_at: Option<Instant>,
     rejections: u32,
     /// For an unnamed producer: the leader has accepted a part, so further parts may be pipelined.
     may_pipeline: bool,
@@ -206,6 +220,8 @@ impl Lane {
             unreachable_since: None,
             leader_changed_at: None,
             backoff_until: None,
+            memory_check_at: None,
+            awaited_memory_at: None,
             rejections: 0,
             may_pipeline: false,
             gap,
@@ -263,18 +279,27 @@ impl Lane {
         None
     }
 
+    fn deadline_of(&self, part: &Part) -> Instant {
+        self.awaited_memory_at.map_or(part.received_at, |at| at.max(part.received_at))
+            + RETRY_TIMEOUT
+    }
+
     /// The lane's next deadline, if any.
     pub fn wake_at(&self) -> Option<Instant> {
         let front = self.parts.front()?;
-        let deadline = front.received_at + RETRY_TIMEOUT;
+        let deadline = self.deadline_of(front);
         let grace = self.leader_changed_at.map(|since| since + FORMER_LEADER_GRACE);
         let hold = self.backoff_until;
-        [Some(deadline), grace, hold].into_iter().flatten().min()
+        [Some(deadline), grace, hold, self.memory_check_at].into_iter().flatten().min()
     }
 
     /// Whether the lane is waiting for a leader or a timer.
     pub fn is_blocked(&self) -> bool {
         self.backoff_until.is_some() || self.leader_changed_at.is_some() || self.unsent > 0
+    }
+
+    pub fn awaits_memory(&self) -> bool {
+        self.memory_check_at.is_some()
     }
 
     /// Cancels the backoff after a catalog change, which may have removed its cause.
@@ -292,6 +317,7 @@ impl Lane {
         answers: &mut Vec<PartOutcome>,
     ) {
         self.expire(now, leaders, answers);
+        self.memory_check_at = None;
         let leadership = leaders.leader(self.queue);
         self.has_stopped = leadership == Leadership::Stopped;
         let lead = match leadership {
@@ -331,7 +357,15 @@ impl Lane {
             if !self.is_named() && !self.may_send_unnamed(at) {
                 return;
             }
-            let dispatch = self.attempt(at, lead, token(), now);
+            let Part { copies, messages, .. } = &self.parts[at];
+            let Some(copy) = Copies::take(copies.as_ref(), messages.len() as u64) else {
+                self.memory_check_at = Some(now + COPY_RETRY_INTERVAL);
+                if at == 0 {
+                    self.awaited_memory_at = Some(now);
+                }
+                return;
+            };
+            let dispatch = self.attempt(at, lead, (token(), copy), now);
             out.push(dispatch);
         }
         self.scattered = false;
@@ -430,7 +464,13 @@ impl Lane {
         true
     }
 
-    fn attempt(&mut self, at: usize, to: LeaderTerm, token: u64, now: Instant) -> Dispatch {
+    fn attempt(
+        &mut self,
+        at: usize,
+        to: LeaderTerm,
+        (token, copy): (u64, CopyCharge),
+        now: Instant,
+    ) -> Dispatch {
         let Part { first, pass, .. } = self.parts[at];
         // The predecessor is the nearest batch with lower sequence numbers. Search this pass,
         // because several passes may frame the same numbers differently, and search all passes,
@@ -443,7 +483,7 @@ impl Lane {
         let previous = nearest.filter(|_| self.is_named());
         let part = &mut self.parts[at];
         let chained = previous.is_some();
-        part.attempt = Some(Attempt { token, chained });
+        part.attempt = Some(Attempt { token, chained, _copy: copy });
         self.unsent -= 1;
         Dispatch {
             to,
@@ -469,17 +509,13 @@ impl Lane {
 
     /// The frame to which an attempt in flight belongs.
     pub fn frame_id_of(&self, token: u64) -> Option<u64> {
-        let is_it = |part: &&Part| part.attempt.is_some_and(|attempt| attempt.token == token);
+        let is_it = |part: &&Part| part.is_sent_as(token);
         self.parts.iter().find(is_it).map(|part| part.frame_id)
     }
 
     /// Undoes an attempt that was never sent.
     pub fn cancel_attempt(&mut self, token: u64, now: Instant, pause: bool) {
-        if let Some(part) = self
-            .parts
-            .iter_mut()
-            .find(|part| part.attempt.is_some_and(|attempt| attempt.token == token))
-        {
+        if let Some(part) = self.parts.iter_mut().find(|part| part.is_sent_as(token)) {
             part.attempt = None;
             self.unsent += 1;
             self.scattered = true;
@@ -498,7 +534,7 @@ impl Lane {
         now: Instant,
         answers: &mut Vec<PartOutcome>,
     ) {
-        let is_it = |part: &Part| part.attempt.is_some_and(|attempt| attempt.token == token);
+        let is_it = |part: &Part| part.is_sent_as(token);
         let Some(at) = self.parts.iter().position(is_it) else { return };
         let attempt = self.parts[at].attempt.take().expect("the part was found by its attempt");
         self.unsent += 1;
@@ -586,7 +622,7 @@ impl Lane {
 
     fn expire(&mut self, now: Instant, leaders: &dyn LeaderLookup, answers: &mut Vec<PartOutcome>) {
         while let Some(front) = self.parts.front() {
-            if now < front.received_at + RETRY_TIMEOUT {
+            if now < self.deadline_of(front) {
                 return;
             }
             let last_error = || front.last_error.as_ref().map(|error| error.message.clone());

@@ -35,6 +35,8 @@ pub(super) struct Lanes {
     blocked: Vec<usize>,
     /// The number of lanes that survived the last eviction.
     busy: usize,
+    /// An outcome since the last dispatch may have freed memory for the copy of another part.
+    has_outcome: bool,
 }
 
 impl Lanes {
@@ -183,6 +185,7 @@ impl Lanes {
         let at = lane_index(token);
         let Some(lane) = self.lanes.get_mut(at).and_then(Option::as_mut) else { return };
         lane.handle_outcome(token, result, now, answers);
+        self.has_outcome = true;
         if lane.is_blocked() {
             self.mark_ready(at);
         }
@@ -243,6 +246,14 @@ impl Lanes {
         answers: &mut Vec<PartOutcome>,
     ) {
         self.inherit_gaps_of_created(leaders);
+        if std::mem::take(&mut self.has_outcome) {
+            for position in 0..self.blocked.len() {
+                let at = self.blocked[position];
+                if self.lanes[at].as_ref().is_some_and(Lane::awaits_memory) {
+                    self.mark_ready(at);
+                }
+            }
+        }
         for at in std::mem::take(&mut self.ready) {
             let Some(lane) = self.lanes[at].as_mut() else { continue };
             lane.in_ready_list = false;
@@ -323,7 +334,13 @@ mod tests {
             }
             assert!(
                 lanes
-                    .push(pair, &None, &None, None, Part::new(1, 0, &frame, false, Instant::now()))
+                    .push(
+                        pair,
+                        &None,
+                        &None,
+                        None,
+                        Part::new(1, 0, &frame, false, Instant::now(), None)
+                    )
                     .is_none()
             );
         }

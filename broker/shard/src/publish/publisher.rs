@@ -27,6 +27,7 @@ mod producers;
 mod statistics;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_protocol::client::{BrokerFrame, Publish};
@@ -39,6 +40,8 @@ use super::lane::{Part, PartOutcome};
 use super::lanes::Lanes;
 use super::producer::{Producer, range};
 use super::{PublishLimits, confirms};
+use bellwether_telemetry::memory::Copies;
+use bellwether_telemetry::metrics::Metrics;
 use bellwether_telemetry::traces::Parent;
 use outcome_queue::OutcomeQueue;
 pub use output::CreditPolicy;
@@ -50,6 +53,8 @@ pub use statistics::{PublishCounters, TracedPublish};
 pub struct Publisher {
     is_broker_slow: bool,
     limits: PublishLimits,
+    /// Counts the copies of the frames.
+    metrics: Arc<Metrics>,
     /// A producer stays here for as long as it has a pending frame.
     producers: BTreeMap<ProducerHandle, Producer>,
     /// The unanswered frames, by id.
@@ -66,10 +71,11 @@ pub struct Publisher {
 
 impl Publisher {
     #[must_use]
-    pub fn new(limits: PublishLimits) -> Publisher {
+    pub fn new(limits: PublishLimits, metrics: Arc<Metrics>) -> Publisher {
         Publisher {
             is_broker_slow: false,
             limits,
+            metrics,
             producers: BTreeMap::new(),
             pending: FxHashMap::default(),
             bytes_in_flight: 0,
@@ -148,6 +154,7 @@ impl Publisher {
     /// Gives a part to the lane of each target queue. A lane in which an earlier part has failed
     /// refuses it at once (rule 2).
     fn fan_out(&mut self, now: Instant, frame_id: u64, frame: &Publish, targets: &Targets) {
+        let copies = Copies::of(&self.metrics, frame.messages.len() as u64, targets.queues.len());
         for queue in &targets.queues {
             let lane = (frame.producer, *queue);
             if self.lanes.needs_eviction_for(&lane) {
@@ -155,7 +162,8 @@ impl Publisher {
             }
             let producer = &self.producers[&frame.producer];
             let may_be_rerouted = producer.may_be_rerouted(frame, targets);
-            let part = Part::new(frame_id, producer.pass, frame, may_be_rerouted, now);
+            let part =
+                Part::new(frame_id, producer.pass, frame, may_be_rerouted, now, copies.clone());
             let queue_name = producer.resend_address(frame, targets);
             let refusal = self.lanes.push(lane, &producer.name, &producer.gap, queue_name, part);
             self.outcomes.reported.extend(refusal);

@@ -2,11 +2,13 @@
 
 mod failures;
 mod history;
+mod memory;
 mod no_leader;
 mod redeclared;
 mod routed;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{BrokerFrame, Publish};
@@ -17,6 +19,7 @@ use bellwether_protocol::ids::{
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey, VirtualHost};
 use bellwether_routing::Targets;
+use bellwether_telemetry::metrics::Metrics;
 use bytes::Bytes;
 
 use super::*;
@@ -68,6 +71,7 @@ fn to(queues: &[QueueId]) -> Targets {
 /// A publisher with one producer, a fake leader lookup and a manual clock.
 struct World {
     publisher: Publisher,
+    metrics: Arc<Metrics>,
     leaders: Led,
     now: Instant,
     sent: Vec<Dispatch>,
@@ -98,11 +102,13 @@ impl World {
             credit_messages,
             credit_bytes: 100 * credit_messages,
         };
-        let mut publisher = Publisher::new(limits);
+        let metrics = Arc::<Metrics>::default();
+        let mut publisher = Publisher::new(limits, Arc::clone(&metrics));
         publisher.attach(P, name.map(|name| ProducerName::new(name).unwrap()), true).unwrap();
         let of = [(ORDERS, led_by(1, 1)), (AUDIT, led_by(1, 1))].into();
         let leaders = Led { of, in_touch: true };
-        let mut world = World { publisher, leaders, now: Instant::now(), sent: Vec::new() };
+        let mut world =
+            World { publisher, metrics, leaders, now: Instant::now(), sent: Vec::new() };
         world.frames();
         world
     }

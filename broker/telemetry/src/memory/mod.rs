@@ -4,6 +4,8 @@
 
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]
 mod allocator;
+mod copies;
+mod intake;
 mod key_tables;
 mod monitor;
 mod overdraft;
@@ -16,6 +18,10 @@ mod uploads;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+pub use copies::{COPY_RETRY_INTERVAL, Copies, CopyCharge};
+pub use intake::{
+    LARGE_MESSAGE_BYTES, SENT_PUBLISH_WEIGHT, SMALL_MESSAGE_BYTES_MAX, has_room_for_message,
+};
 pub use monitor::{Sources, watch};
 pub use permits::{PermitWaiter, PlaceInLine};
 pub use spare::{SHRINK_INTERVAL, SPARE_ENTRIES_MAX, free_if_large};
@@ -165,6 +171,7 @@ pub struct Memory {
     pub answers_read: Notify,
     pub permits: permits::Permits,
     pub uploads: uploads::Uploads,
+    copies: copies::CopyTotals,
     pub overdraft: overdraft::Overdraft,
     pub clients: stalled::StalledClients,
     /// The replicas that share [`Pool::Queues`].
@@ -213,6 +220,15 @@ impl Memory {
     #[must_use]
     pub fn is_full(&self, pool: Pool) -> bool {
         self.limit_of(pool).is_some_and(|limit| self.held(pool).get() >= limit)
+    }
+
+    /// Whether an open transaction may grow to `bytes`. In a full pool it must leave as much room
+    /// again, so the largest is refused first and smaller ones get through.
+    #[must_use]
+    pub fn has_room_for_transaction(&self, bytes: u64) -> bool {
+        let Some(limit) = self.limit_of(Pool::Connections) else { return true };
+        let held = self.held(Pool::Connections).get();
+        bytes <= SMALL_MESSAGE_BYTES_MAX || held < limit || held + bytes <= limit / 2 * 3
     }
 
     /// Waits until the response pool has capacity. Only one task may wait at a time.
@@ -283,6 +299,12 @@ impl MemoryCharge {
         self.bytes
     }
 
+    /// The metrics that hold its pool.
+    #[must_use]
+    pub fn metrics(&self) -> &std::sync::Arc<super::metrics::Metrics> {
+        &self.metrics
+    }
+
     /// Changes the charge to `bytes`.
     pub fn set(&mut self, bytes: u64) {
         let held = self.metrics.memory.held(self.pool);
@@ -350,6 +372,18 @@ mod tests {
         assert_eq!(metrics.memory.update_alarm(), None);
         let _others = MemoryCharge::new(&metrics, Pool::Outboxes, 800 * MIB);
         assert_eq!(metrics.memory.update_alarm(), Some(true));
+    }
+
+    #[test]
+    fn an_idle_transaction_that_fills_the_pool_leaves_room_for_smaller_ones() {
+        let metrics = limited(100 * MIB);
+        let fits = || [2, MIB, 21 * MIB].map(|it| metrics.memory.has_room_for_transaction(it));
+        let mut held = MemoryCharge::new(&metrics, Pool::Connections, 19 * MIB);
+        assert_eq!(fits(), [true; 3]);
+        held.set(21 * MIB);
+        assert_eq!(fits(), [true, true, false]);
+        held.set(40 * MIB);
+        assert_eq!(fits(), [true, false, false]);
     }
 
     #[test]

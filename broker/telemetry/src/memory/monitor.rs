@@ -71,8 +71,8 @@ async fn every(interval: Duration, mut work: impl FnMut()) {
 }
 
 impl Sources {
-    /// A stalled client is closed only while others wait for memory. A blocking AMQP client reads
-    /// nothing while it processes a message, and is otherwise harmless.
+    /// A stalled client is closed only while others wait for memory that no client is reading. A
+    /// blocking AMQP client reads nothing while it processes a message, and is otherwise harmless.
     fn check_clients(&self, evictions: &SharedLogRateLimiter) {
         let (metrics, memory) = (&self.metrics, &self.metrics.memory);
         metrics.connections_stalled.set(memory.clients.sample());
@@ -81,7 +81,8 @@ impl Sources {
             return;
         }
         let (held, limit) = (memory.held(Pool::Outboxes).get(), memory.limit_of(Pool::Outboxes));
-        let connections = memory.clients.evict(held.saturating_sub(limit.unwrap_or(u64::MAX)));
+        let stuck = held.saturating_sub(memory.clients.shed());
+        let connections = memory.clients.evict(stuck.saturating_sub(limit.unwrap_or(u64::MAX)));
         metrics.connections_evicted.add(connections);
         if connections > 0
             && let Some(times) = evictions.record()

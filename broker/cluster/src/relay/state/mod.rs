@@ -33,6 +33,7 @@ use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, ReaderAttached};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::{LINK_MESSAGES_REMEMBERED, merged};
+use bellwether_shard::names::QueueKind;
 use bytes::Bytes;
 use credit::Credit;
 use ids::Ids;
@@ -129,6 +130,10 @@ pub(super) struct SubscriptionState {
     cancellation: Cancellation,
     /// Its owner will take no more messages.
     is_abandoned: bool,
+    /// Its client does not read, and others need the memory of its inbox.
+    is_shedding: bool,
+    /// The settle that returns such an inbox, until it is done.
+    shed_mark: Option<SettleMark>,
     credit: Option<Credit>,
     inbox: Inbox,
     ids: Ids,
@@ -182,6 +187,8 @@ impl SubscriptionState {
             received: Received::default(),
             cancellation: Cancellation::None,
             is_abandoned: false,
+            is_shedding: false,
+            shed_mark: None,
             credit: options.uses_credit.then(Credit::default),
             inbox: Inbox::default(),
             ids: Ids::default(),
@@ -472,7 +479,7 @@ impl SubscriptionState {
     pub fn release_inbox(&mut self) -> bool {
         let is_quiet = self.phase == Phase::Attached
             && self.unconfirmed_flows == 0
-            && self.flow.prefetch == self.options.prefetch;
+            && self.flow.prefetch == self.prefetch();
         // A stream would not send them again.
         if !is_quiet || self.read.is_some() || self.inbox.is_empty() {
             return false;
@@ -481,6 +488,30 @@ impl SubscriptionState {
             self.settles.add((Settlement::Return, RequeueCause::Unsent), offsets, None);
         }
         true
+    }
+
+    /// While `sheds`, lets the inbox wait in the queue. The caller closes the window. A link's ids
+    /// follow the order of its deliveries, and a reply queue has no disk to wait on.
+    pub fn shed_inbox(&mut self, sheds: bool) {
+        self.is_shedding = sheds
+            && self.read.is_none()
+            && !self.options.pulls
+            && self.options.link.is_none()
+            && !QueueKind::of(self.queue).is_reply();
+        self.shed_mark.take_if(|mark| self.settles.is_done_up_to(*mark));
+        if self.is_shedding && self.flow.bytes_total <= self.received.bytes && self.release_inbox()
+        {
+            self.shed_mark = Some(self.settles.mark());
+        }
+    }
+
+    /// The prefetch to ask for. Until a shed inbox is back in the queue, it keeps the leader from
+    /// assigning later messages, which would overtake it (G5).
+    fn prefetch(&self) -> u32 {
+        match self.is_shedding || self.shed_mark.is_some() {
+            true => self.options.prefetch.min(1),
+            false => self.options.prefetch,
+        }
     }
 
     /// The unsettled offsets that reached the client, if a detach can state them.
@@ -760,7 +791,7 @@ impl SubscriptionState {
         };
         let cancelled = self.cancellation != Cancellation::None;
         Flow {
-            prefetch: self.options.prefetch,
+            prefetch: self.prefetch(),
             bytes_total,
             cancelled,
             messages_total: self.wanted_messages_total(),

@@ -36,6 +36,7 @@ pub struct InboxBudget {
     pub overshoot: Arc<Overshoot>,
     has_consumed: AtomicBool,
     is_exhausted: AtomicBool,
+    is_shed: AtomicBool,
     is_revoked: AtomicBool,
 }
 
@@ -55,6 +56,22 @@ impl InboxBudget {
         let mut state = self.lock();
         state.blocked_bytes = state.bytes;
         self.set_exhausted(state, false);
+        if self.is_shed() {
+            self.is_shed.store(false, Ordering::Release);
+            update_members(self.lock());
+        }
+    }
+
+    /// Closes every window, and returns the waiting messages to their queues, until the connection
+    /// has [caught up](InboxBudget::caught_up). Only the connection's task calls this.
+    pub fn shed(&self) {
+        if !self.is_shed.swap(true, Ordering::AcqRel) {
+            update_members(self.lock());
+        }
+    }
+
+    pub(super) fn is_shed(&self) -> bool {
+        self.is_shed.load(Ordering::Acquire)
     }
 
     /// The bytes in all inboxes.

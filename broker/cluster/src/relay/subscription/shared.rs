@@ -208,6 +208,8 @@ impl Shared {
         if self.budget.is_revoked() {
             locked.state.discard_inbox();
         }
+        let may_drop = || self.relay.inner.leaders.cluster.may_drop_returned(self.queue);
+        locked.state.shed_inbox(self.budget.is_shed() && !may_drop());
         if locked.state.places() != places {
             locked.placed_at = Some(Instant::now());
         }
@@ -341,8 +343,9 @@ impl Shared {
     }
 
     fn window(&self, state: &SubscriptionState) -> u64 {
+        let budget = &self.budget;
         match self.is_memory_low() {
-            _ if self.budget.is_exhausted() || self.budget.is_revoked() => 0,
+            _ if budget.is_exhausted() || budget.is_shed() || budget.is_revoked() => 0,
             true => WINDOW_BYTES_LOW_MEMORY,
             false => (state.bytes_read() / 8).clamp(WINDOW_BYTES, READER_WINDOW_BYTES_MAX),
         }

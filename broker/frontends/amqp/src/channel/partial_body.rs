@@ -31,11 +31,23 @@ enum State {
         checked_at: Instant,
         _counted: Arc<()>,
     },
-    WaitingForMemory {
-        since: Instant,
-        /// Set once the client is to be told.
-        _announced: Option<Arc<()>>,
-    },
+    WaitingForMemory(MemoryWait),
+}
+
+/// A message's wait for memory.
+pub(super) struct MemoryWait {
+    since: Instant,
+    /// Set once the client is to be told.
+    _announced: Option<Arc<()>>,
+}
+
+impl MemoryWait {
+    /// Continues `earlier`, or begins a wait.
+    pub fn after(earlier: Option<&MemoryWait>, cx: &Context) -> MemoryWait {
+        let since = earlier.map_or(cx.now, |wait| wait.since);
+        let is_long = cx.now >= since + ANNOUNCE_WAIT_AFTER;
+        MemoryWait { since, _announced: is_long.then(|| Arc::clone(&cx.waiting_bodies)) }
+    }
 }
 
 /// What became of a body frame.
@@ -74,11 +86,13 @@ impl PartialBody {
             self.received.extend_from_slice(frame);
             return Ok(Added::Complete);
         }
+        // What a closing connection has received is in memory already, and cannot be sent again.
+        self.upload.holds_messages = cx.delivers;
         if !self.upload.grow(total as u64, self.size as u64) {
             self.wait_for_memory(cx);
             return Ok(Added::NoMemory);
         }
-        if matches!(self.state, State::WaitingForMemory { .. }) {
+        if matches!(self.state, State::WaitingForMemory(_)) {
             self.state = State::reading(cx);
         }
         if self.upload.is_far_beyond_pool(INTERLEAVE_FACTOR) || self.has_overdrawn_too_long(cx) {
@@ -95,7 +109,7 @@ impl PartialBody {
                 Some(*checked_at + OVERDRAFT_CHECK_INTERVAL)
             }
             State::Reading { pace, .. } => Some(pace.deadline()),
-            State::WaitingForMemory { .. } => None,
+            State::WaitingForMemory(_) => None,
         }
     }
 
@@ -124,13 +138,11 @@ impl PartialBody {
     }
 
     fn wait_for_memory(&mut self, cx: &Context) {
-        let since = match self.state {
-            State::WaitingForMemory { since, .. } => since,
-            State::Reading { .. } => cx.now,
+        let earlier = match &self.state {
+            State::WaitingForMemory(wait) => Some(wait),
+            State::Reading { .. } => None,
         };
-        let is_long_wait = cx.now >= since + ANNOUNCE_WAIT_AFTER;
-        let _announced = is_long_wait.then(|| Arc::clone(&cx.waiting_bodies));
-        self.state = State::WaitingForMemory { since, _announced };
+        self.state = State::WaitingForMemory(MemoryWait::after(earlier, cx));
     }
 
     /// Only interleaved bodies can overdraw the pool by more than one message.

@@ -13,11 +13,11 @@ use bellwether_cluster::stats::{Risk, TARGETS_MAX};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::RoutingKey;
 use bellwether_protocol::sent_key;
-use bellwether_telemetry::memory::SPARE_ENTRIES_MAX;
+use bellwether_telemetry::memory::{SPARE_ENTRIES_MAX, has_room_for_message};
 use bytes::Bytes;
 
 use super::Channel;
-use super::partial_body::{Added, PartialBody};
+use super::partial_body::{Added, MemoryWait, PartialBody};
 use super::routes::{Address, Flushed, Lookup};
 use crate::connection::Context;
 use bellwether_frontends_common::errors::{exception, precondition, refused};
@@ -40,6 +40,8 @@ pub(super) struct Incoming {
     properties: Option<Arc<Properties>>,
     /// One for each publish that has arrived and is not routed yet, oldest first.
     awaited: VecDeque<Option<AwaitedPublish>>,
+    /// Set while a header waits until the broker has room for its body.
+    memory_wait: Option<MemoryWait>,
 }
 
 #[derive(Default)]
@@ -94,6 +96,7 @@ impl Publish {
 impl Incoming {
     /// The client is told that its channel is closed, so the other channels' acks may go on.
     pub fn release_acks(&mut self) {
+        self.memory_wait = None;
         self.awaited.drain(..).flatten().for_each(AwaitedPublish::finish);
     }
 
@@ -281,6 +284,15 @@ impl Channel {
             body_bytes: body_size,
         };
         let permit = cx.client.admission.message(outline, &route.queues).map_err(refused)?;
+        let earlier_wait = self.incoming.memory_wait.take();
+        // A begun body may be behind this one, and a closing connection has received both.
+        let may_wait = cx.delivers && !cx.has_partial_body();
+        if may_wait && !has_room_for_message(&cx.client.service.metrics, body_size) {
+            self.incoming.memory_wait = Some(MemoryWait::after(earlier_wait.as_ref(), cx));
+            self.incoming.expected = Expected::Header(address);
+            self.retry_after(Frame::Header { channel: 0, payload }, cx, check_memory_later());
+            return Ok(());
+        }
         // A confirm would claim that a queue which may exist has stored the message (G1).
         if !missing.is_empty() && !self.flushed.is_written {
             address = address.refused(&cx.client);

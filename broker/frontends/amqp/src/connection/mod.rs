@@ -474,7 +474,7 @@ impl Connection {
         self.handle_commands()?;
         self.check_health()?;
         self.account_input();
-        self.cx.output_memory.account(&self.cx.output, self.socket.written);
+        self.cx.output_memory.account(&mut self.cx.output, self.socket.written);
         Ok(())
     }
 

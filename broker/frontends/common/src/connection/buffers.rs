@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use super::{Connection, Ending};
 use crate::partial_frame::PartialFrame;
 
-/// The largest read, and the largest while the memory pool of the read buffers is full.
+/// The largest read, and the largest while memory is short.
 const READ_BYTES_MAX: usize = 64 * 1024;
 const READ_BYTES_LOW_MEMORY: usize = 4 * 1024;
 /// Bytes of answers that may follow a full output before reading pauses. Reading cannot pause at
@@ -54,7 +54,7 @@ impl Connection {
 
     /// Charges the input. Returns whether there is memory to read more.
     pub(super) fn account_input(&mut self) -> Result<bool, Ending> {
-        let is_low = self.client.service.metrics.memory.is_full(Pool::Connections);
+        let is_low = self.buffers.large.is_memory_short();
         self.socket.limit_read(if is_low { READ_BYTES_LOW_MEMORY } else { READ_BYTES_MAX });
         let Buffers { large, input, .. } = &mut self.buffers;
         let socket = &mut self.socket;
@@ -63,7 +63,7 @@ impl Connection {
             // The rest of the input would keep the large frame's allocation alive.
             socket.input = BytesMut::from(&socket.input[..]);
         }
-        if !self.is_reading {
+        if !self.is_reading || self.publishing.is_blocked {
             large.restart();
         }
         // A WebSocket message on a slow link can take longer than the client may be silent.
@@ -92,7 +92,7 @@ impl Connection {
         if self.output.is_empty() && self.output_memory.is_oversized() {
             self.output_memory.free(&mut self.output);
         }
-        self.output_memory.account(&self.output, self.socket.written);
+        self.output_memory.account(&mut self.output, self.socket.written);
         if !self.is_output_full() {
             self.buffers.full_at = None;
             self.client.inbox_budget.caught_up();

@@ -18,6 +18,7 @@ use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::publishing_ids::PublishingIds;
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::publish::RunLimit;
+use bellwether_telemetry::memory::Copies;
 
 use super::dropped::{Refusable, Refusables};
 use super::{Holder, Stamp, Terms};
@@ -177,6 +178,7 @@ pub(super) struct Sealed {
     pub ids: Option<Arc<PublishingIds>>,
     pub terms: Terms,
     pub refusables: Option<Refusables>,
+    pub copies: Option<Arc<Copies>>,
 }
 
 impl Sealed {

@@ -37,7 +37,8 @@ impl Outbound {
         for refused in leaders.dead_letters(queue, &batch.route, &batch.messages) {
             let Refused { exchange, routing_key, queues, messages, addresses } = refused;
             let outbound = self.dead_letters.get_or_insert_with(|| {
-                let mut outbound = Box::new(Outbound::new(Arc::clone(&self.pool)));
+                let outbound = Outbound::new(Arc::clone(&self.pool));
+                let mut outbound = Box::new(outbound.with_metrics(self.metrics.clone()));
                 outbound.last_token = DEAD_LETTER_TOKENS;
                 outbound
             });

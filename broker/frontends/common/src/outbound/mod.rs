@@ -32,6 +32,8 @@ use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{Dispatch, LeaderTerm, Leadership};
 use bellwether_shard::retry_floors::Generation;
+use bellwether_telemetry::memory::{COPY_RETRY_INTERVAL, Copies, CopyCharge};
+use bellwether_telemetry::metrics::Metrics;
 use bellwether_telemetry::traces::{Parent, Traces};
 use dead_letters::DEAD_LETTER_TOKENS;
 use dropped::{Dropped, Refusables};
@@ -120,7 +122,11 @@ pub struct Outbound {
     lanes: FxHashMap<QueueId, Lane>,
     /// Lanes that have unsent batches, or whose leader may have changed.
     unsent: FxHashSet<QueueId>,
-    attempts: FxHashMap<u64, QueueId>,
+    attempts: FxHashMap<u64, (QueueId, CopyCharge)>,
+    /// Counts the copies of the batches.
+    metrics: Option<Arc<Metrics>>,
+    /// Set while a lane waits for memory for its copy of a batch.
+    memory_check_at: Option<Instant>,
     last_token: u64,
     /// Sealed batches by their first sequence number.
     pending: FxHashMap<u64, Pending>,
@@ -149,6 +155,8 @@ impl Outbound {
             lanes: FxHashMap::default(),
             unsent: FxHashSet::default(),
             attempts: FxHashMap::default(),
+            metrics: None,
+            memory_check_at: None,
             last_token: 0,
             pending: FxHashMap::default(),
             finished: Vec::new(),
@@ -161,6 +169,12 @@ impl Outbound {
             terms: Terms::default(),
             capped: None,
         }
+    }
+
+    /// Makes a fanout reach its queues only as fast as the broker has memory for the copies.
+    pub fn with_metrics(mut self, metrics: Option<Arc<Metrics>>) -> Outbound {
+        self.metrics = metrics;
+        self
     }
 
     /// Makes [`Finished::traced`] list the messages that `traces` samples.
@@ -270,7 +284,12 @@ impl Outbound {
             Finished { receipt, created_at: now, refusal: None, may_repeat: false, traced };
         self.pending
             .insert(first.0, Pending { finished, unanswered, awaited, dropped: None, bytes });
+        let copy_bytes = wrapped_bytes.max(messages.len() as u64);
         let batch = Arc::new(Sealed {
+            copies: self
+                .metrics
+                .as_ref()
+                .and_then(|it| Copies::of(it, copy_bytes, route.queues.len())),
             route,
             first,
             messages,
@@ -298,6 +317,7 @@ impl Outbound {
         }
         self.open.clear();
         self.generation = None;
+        self.memory_check_at = None;
         self.dispatch_dead_letters(now, leaders);
         if self.unsent.is_empty() {
             return;
@@ -336,11 +356,15 @@ impl Outbound {
         let Some(to) = leader else { return };
         let cannot_wait = lane.cannot_wait() || leaders.is_stopping();
         while let Some((batch, previous)) = lane.next(now) {
+            let (exchange, messages) = batch.contents_for(queue);
+            let Some(copy) = Copies::take(batch.copies.as_ref(), messages.len() as u64) else {
+                self.memory_check_at = Some(now + COPY_RETRY_INTERVAL);
+                return;
+            };
             self.last_token += 1;
             let name = batch.stamp.map_or_else(|| producer.name.clone(), |it| it.producer.name());
             let is_reported =
                 || self.pending.get(&batch.first.0).is_some_and(|it| it.finished.may_repeat);
-            let (exchange, messages) = batch.contents_for(queue);
             let attempt = Dispatch {
                 to,
                 token: self.last_token,
@@ -374,7 +398,7 @@ impl Outbound {
                 return lane.back_off(now);
             }
             lane.sent(self.last_token);
-            self.attempts.insert(self.last_token, queue);
+            self.attempts.insert(self.last_token, (queue, copy));
         }
     }
 
@@ -415,7 +439,7 @@ impl Outbound {
         if let Some(outbound) = self.dead_letters.as_mut().filter(|_| token > DEAD_LETTER_TOKENS) {
             return outbound.handle_outcome(now, (token, result), leaders);
         }
-        let Some(queue) = self.attempts.remove(&token) else { return };
+        let Some((queue, _)) = self.attempts.remove(&token) else { return };
         let Some(lane) = self.lanes.get_mut(&queue) else { return };
         let Err(error) = result else {
             if let Some(batch) = lane.stored(token) {
@@ -547,6 +571,7 @@ impl Outbound {
     /// When the next retry is due.
     pub fn wake_at(&self) -> Option<Instant> {
         let own = self.unsent.iter().filter_map(|queue| self.lanes.get(queue)?.retry_at());
+        let own = own.chain(self.memory_check_at);
         own.chain(self.dead_letters.as_ref().and_then(|outbound| outbound.wake_at())).min()
     }
 

@@ -107,6 +107,15 @@ fn queue(id: u128) -> QueueId {
 }
 
 fn publish(outbound: &mut Outbound, now: Instant, body: u8, queues: &[u128]) {
+    publish_sized(outbound, now, (body, 1), queues);
+}
+
+fn publish_sized(
+    outbound: &mut Outbound,
+    now: Instant,
+    (body, bytes): (u8, usize),
+    queues: &[u128],
+) {
     let route = Arc::new(Route {
         permit: AddressPermit::OF_BROKER,
         exchange: ExchangeName::default(),
@@ -119,7 +128,7 @@ fn publish(outbound: &mut Outbound, now: Instant, body: u8, queues: &[u128]) {
         permit: MessagePermit::OF_BROKER,
         headers: None,
         properties: Properties::default(),
-        body: &[body],
+        body: &vec![body; bytes],
     };
     outbound.publish(now, (CHANNEL, Some(body.into())), &route, &message);
 }
@@ -537,4 +546,33 @@ fn a_full_session_refuses_only_its_own_messages_of_a_batch_and_no_held_one() {
     assert_eq!(confirms_after_drops(Some(vec![1, 2, 4])), [true, false, true, true, false]);
     assert_eq!(confirms_after_drops(Some(vec![2])), [true; 5]);
     assert_eq!(confirms_after_drops(None), [false, false, true, false, false]);
+}
+
+#[test]
+fn a_fanout_without_spare_memory_reaches_each_queue_once_and_in_order_across_failovers() {
+    let metrics = Arc::<Metrics>::default();
+    metrics.memory.set_limits(bellwether_telemetry::memory::PoolLimits::split(100, 0, 0));
+    let mut outbound = Outbound::new(Arc::default()).with_metrics(Some(metrics));
+    let (mut cluster, mut rng) = (Cluster::default(), StdRng::seed_from_u64(1));
+    let (queues, now) = (Vec::from_iter(1..=100), Instant::now());
+    for body in 0..2 {
+        publish_sized(&mut outbound, now, (body, 10_000), &queues[..100 - usize::from(body)]);
+    }
+    outbound.dispatch(now, &cluster);
+    assert_eq!(cluster.in_flight.borrow().len(), 2, "each batch has one copy");
+    assert_eq!(outbound.wake_at(), Some(now + COPY_RETRY_INTERVAL));
+    while outbound.bytes() > 0 {
+        for attempt in cluster.in_flight.take() {
+            let result = cluster.store(&attempt);
+            if rng.random_ratio(1, 50) {
+                cluster.epoch.set(cluster.epoch.get() + 1);
+                outbound.recheck_leaders();
+            } else {
+                outbound.handle_outcome(now, (attempt.token, result), &cluster);
+            }
+        }
+        outbound.dispatch(now, &cluster);
+    }
+    assert!((1..100).all(|id| cluster.queues[&queue(id)].1 == [0, 1]));
+    assert_eq!(finished(&mut outbound).iter().filter(|(_, is_stored)| *is_stored).count(), 2);
 }

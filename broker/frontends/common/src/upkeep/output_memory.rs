@@ -2,6 +2,7 @@
 //! wait, and reports the client's progress to the memory monitor, which evicts stalled clients.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellwether_cluster::relay::InboxBudget;
 use bellwether_telemetry::memory::{ClientOutput, MemoryCharge, Pool};
@@ -27,17 +28,20 @@ struct Progress {
     unwritten: Gauge,
     written: Gauge,
     budget: Arc<InboxBudget>,
+    must_shed: AtomicBool,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
 impl OutputMemory {
-    /// `wake` must make the connection's task call [`OutputMemory::is_evicted`], and not block.
+    /// `wake` must make the connection's task call [`OutputMemory::is_evicted`] and
+    /// [`OutputMemory::account`], and not block.
     pub fn new(client: &Client, wake: impl Fn() + Send + Sync + 'static) -> OutputMemory {
         let metrics = &client.service.metrics;
         let progress = Arc::new(Progress {
             unwritten: Gauge::default(),
             written: Gauge::default(),
             budget: Arc::clone(&client.inbox_budget),
+            must_shed: AtomicBool::new(false),
             wake: Box::new(wake),
         });
         metrics.memory.clients.track(&progress);
@@ -71,11 +75,27 @@ impl OutputMemory {
 
     /// Charges the buffer's peak capacity, because its written part stays allocated. `written` is
     /// the number of bytes that the socket has accepted so far.
-    pub fn account(&mut self, output: &BytesMut, written: u64) {
+    pub fn account(&mut self, output: &mut BytesMut, written: u64) {
+        let must_shed = &self.progress.must_shed;
+        if must_shed.load(Ordering::Relaxed) && must_shed.swap(false, Ordering::Relaxed) {
+            self.shed(output);
+        }
         let peak_capacity = self.charge.bytes().max(output.capacity() as u64);
         self.charge.set(peak_capacity);
         self.progress.unwritten.set(output.len() as u64);
         self.progress.written.set(written);
+    }
+
+    /// Keeps only the unwritten output of a client that does not read.
+    fn shed(&mut self, output: &mut BytesMut) {
+        if !self.is_full(output) {
+            return;
+        }
+        self.progress.budget.shed();
+        if self.charge.bytes() > (output.len() + output.len() / 8) as u64 {
+            *output = BytesMut::from(&output[..]);
+            self.charge.set(0);
+        }
     }
 
     /// Frees a drained buffer if memory is low. Otherwise the buffer is kept for reuse.
@@ -100,6 +120,11 @@ impl ClientOutput for Progress {
 
     fn written_bytes(&self) -> u64 {
         self.written.get()
+    }
+
+    fn shed(&self) {
+        self.must_shed.store(true, Ordering::Relaxed);
+        (self.wake)();
     }
 
     fn evict(&self) {

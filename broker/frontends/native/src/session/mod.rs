@@ -248,7 +248,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             ),
             outbox,
             inbox,
-            publisher: Publisher::new(service.publish_limits()),
+            publisher: Publisher::new(service.publish_limits(), Arc::clone(&service.metrics)),
             publishing: PublishState::new(dispatcher),
             consumers: HashMap::new(),
             reply_queues: HashMap::new(),
@@ -507,6 +507,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             // The buffer may hold complete frames, which need no reservation.
             self.read_limiter.update_memory(&self.read_buffer);
         } else {
+            self.read_limiter.has_producers = self.publisher.attached() > 0;
             self.read_limiter.track_partial_frame(&self.read_buffer, has_decoded, self.read_bytes);
         }
         self.send_settles().await;

@@ -18,7 +18,7 @@ use bellwether_protocol::pace::is_slow;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::{MIB, MemoryCharge, Pool};
+use super::{MIB, MemoryCharge, Pool, has_room_for_message};
 use crate::metrics::Metrics;
 
 /// How often an upload that waits asks again.
@@ -91,6 +91,8 @@ pub struct Upload {
     overdrawn: u64,
     turn: Option<Lane>,
     is_waiting: bool,
+    /// Whether it waits for [`has_room_for_message`]. Only a frame without messages need not.
+    pub holds_messages: bool,
     /// For how long the broker has been ready to read it, until `measured_at`.
     read_time: Duration,
     measured_at: Instant,
@@ -152,6 +154,7 @@ impl Uploader {
             overdrawn: 0,
             turn: None,
             is_waiting: false,
+            holds_messages: true,
             read_time: Duration::ZERO,
             measured_at: Instant::now(),
         }
@@ -182,8 +185,15 @@ impl Upload {
         self.is_overdrawn() && memory.limit_of(Pool::Frames).is_some_and(is_beyond)
     }
 
-    /// Holds `bytes` in all, if they fit or the connection gets a turn. Otherwise the upload counts
-    /// as waiting. `size` is its final size, or `bytes` if that is unknown.
+    /// Whether the broker's unanswered publishes keep an upload of `size` waiting.
+    #[must_use]
+    pub fn waits_for_publishes(&self, size: u64) -> bool {
+        self.holds_messages && !has_room_for_message(&self.uploader.metrics, size)
+    }
+
+    /// Holds `bytes` in all, if the broker has room for the message, and they fit or the connection
+    /// gets a turn. Otherwise the upload counts as waiting. `size` is its final size, or `bytes` if
+    /// that is unknown.
     pub fn grow(&mut self, bytes: u64, size: u64) -> bool {
         self.is_waiting = !self.update(bytes, size, Growth::IfFittingOrInTurn);
         !self.is_waiting
@@ -209,6 +219,10 @@ impl Upload {
             return true;
         }
         let lane = self.measure(bytes);
+        // It keeps its turn, or else every upload that waits could add to the overdraft.
+        if growth != Growth::Always && self.waits_for_publishes(size) {
+            return false;
+        }
         let metrics = Arc::clone(&self.uploader.metrics);
         let pool = metrics.memory.limit_of(Pool::Frames).unwrap_or(u64::MAX);
         let ledger = &mut *metrics.memory.uploads.ledger();

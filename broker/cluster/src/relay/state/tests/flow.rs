@@ -141,6 +141,30 @@ fn the_inbox_is_released_only_after_the_leader_has_stopped_sending() {
     assert_eq!(fixture.take_all(), []);
 }
 
+/// G5: offset 2 is in transit when the window closes, and must not overtake offset 1.
+#[test]
+fn the_inbox_of_a_client_that_does_not_read_returns_once_its_window_is_closed() {
+    let mut fixture = Fixture::holding(1);
+    fixture.deliver(run(1..2));
+    fixture.state.shed_inbox(true);
+    fixture.state.poll_output(fixture.state.attachment, 0, &mut Vec::new());
+    fixture.deliver(run(2..3));
+    fixture.state.shed_inbox(true);
+    assert!(!fixture.state.has_pending_settles());
+    fixture.event(Event::Regulated);
+    fixture.state.shed_inbox(true);
+    let (cause, ranges) = (RequeueCause::Unsent, ranges(&[(1, 3)]));
+    let [returned, Output::Regulate(_)] = &fixture.output()[..] else { panic!() };
+    assert_eq!(*returned, Output::Requeue { number: 1, epoch: Epoch(1), cause, ranges });
+    assert_eq!(fixture.state.held(), 1);
+    fixture.state.shed_inbox(false);
+    assert_eq!(fixture.state.flow.prefetch, 1);
+    assert_eq!(fixture.output(), [], "the leader must not assign offset 3 yet");
+    fixture.event(Event::Settled(1));
+    fixture.state.shed_inbox(false);
+    assert!(matches!(fixture.output()[..], [Output::Regulate(Flow { prefetch: 100, .. })]));
+}
+
 #[test]
 fn messages_whose_claim_failed_are_not_counted_as_held() {
     let mut fixture = Fixture::holding(5);

@@ -1,0 +1,143 @@
+//! Copies of publishes. A publish holds its messages once, but each queue gets a copy of its own,
+//! in a batch or in a forward. A copy is counted from its dispatch until the leader's outcome, so
+//! it also stands for the copies on that queue's other replicas.
+//!
+//! *Invariant:* the copies of a publish are no larger than the publish, plus what it has got from a
+//! budget that all fanouts share. So a publish to one queue never waits here, and a fanout always
+//! advances by at least one queue at a time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Pool;
+use super::intake::{LARGE_MESSAGE_BYTES, SMALL_MESSAGE_BYTES_MAX};
+use crate::metrics::{Gauge, Metrics};
+
+/// How often a copy that waits asks again, unless an outcome of its own publisher comes first.
+pub const COPY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The bytes of a broker's copies.
+#[derive(Debug, Default)]
+pub struct CopyTotals {
+    /// The copies within the size of their publishes.
+    pub(super) own: Gauge,
+    /// The large ones among `own`.
+    pub(super) large: Gauge,
+    /// The copies from the shared budget.
+    shared: Gauge,
+}
+
+/// The copies of one publish.
+#[derive(Debug)]
+pub struct Copies {
+    metrics: Arc<Metrics>,
+    publish_bytes: u64,
+    /// Only the publisher's task changes it.
+    own: Gauge,
+}
+
+/// One copy, which is counted until this is dropped.
+#[derive(Debug)]
+pub struct CopyCharge(Option<Charged>);
+
+#[derive(Debug)]
+struct Charged {
+    of: Arc<Copies>,
+    bytes: u64,
+    is_own: bool,
+}
+
+impl Copies {
+    /// `None` if all copies together are too small to count.
+    #[must_use]
+    pub fn of(metrics: &Arc<Metrics>, publish_bytes: u64, queues: usize) -> Option<Arc<Copies>> {
+        (publish_bytes.saturating_mul(queues as u64) > SMALL_MESSAGE_BYTES_MAX).then(|| {
+            Arc::new(Copies { metrics: Arc::clone(metrics), publish_bytes, own: Gauge::default() })
+        })
+    }
+
+    /// Counts a copy of `bytes`. `None` if it must wait.
+    #[inline]
+    #[must_use]
+    pub fn take(copies: Option<&Arc<Copies>>, bytes: u64) -> Option<CopyCharge> {
+        let Some(copies) = copies else { return Some(CopyCharge(None)) };
+        let own = copies.own.get();
+        let is_own = own == 0 || own + bytes <= copies.publish_bytes;
+        if !is_own && !copies.fits_shared_budget(bytes) {
+            return None;
+        }
+        let charged = Charged { of: Arc::clone(copies), bytes, is_own };
+        charged.count(Gauge::add);
+        Some(CopyCharge(Some(charged)))
+    }
+
+    /// Large copies leave a quarter of the budget to smaller ones.
+    fn fits_shared_budget(&self, bytes: u64) -> bool {
+        let memory = &self.metrics.memory;
+        memory.limit_of(Pool::Journal).is_none_or(|budget| {
+            memory.copies.shared.get() + bytes + (8 * bytes).min(budget / 4) <= budget
+        })
+    }
+}
+
+impl Charged {
+    fn count(&self, change: fn(&Gauge, u64)) {
+        let totals = &self.of.metrics.memory.copies;
+        if !self.is_own {
+            return change(&totals.shared, self.bytes);
+        }
+        change(&self.of.own, self.bytes);
+        change(&totals.own, self.bytes);
+        if self.bytes > LARGE_MESSAGE_BYTES {
+            change(&totals.large, self.bytes);
+        }
+    }
+}
+
+impl Drop for CopyCharge {
+    fn drop(&mut self) {
+        if let Some(charged) = &self.0 {
+            charged.count(Gauge::subtract);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{MIB, PoolLimits};
+    use super::*;
+
+    /// Its fanouts share 10 MiB.
+    fn broker() -> Arc<Metrics> {
+        let metrics = Arc::<Metrics>::default();
+        metrics.memory.set_limits(PoolLimits::split(100 * MIB, MIB, MIB));
+        metrics
+    }
+
+    fn take_all(metrics: &Arc<Metrics>, bytes: u64, queues: usize) -> Vec<CopyCharge> {
+        let copies = Copies::of(metrics, bytes, queues);
+        (0..queues).map_while(|_| Copies::take(copies.as_ref(), bytes)).collect()
+    }
+
+    #[test]
+    fn fanouts_share_one_budget_and_each_keeps_a_copy_of_its_own() {
+        let metrics = broker();
+        let first = take_all(&metrics, MIB, 100);
+        assert_eq!(first.len(), 1 + 7);
+        assert_eq!(take_all(&metrics, MIB, 100).len(), 1);
+        assert_eq!(take_all(&metrics, 1024, 1_000).len(), 1_000, "small copies have room");
+        drop(first);
+        assert_eq!(take_all(&metrics, MIB, 100).len(), 1 + 7);
+        let CopyTotals { own, large, shared } = &metrics.memory.copies;
+        assert_eq!([own, large, shared].map(Gauge::get), [0; 3]);
+    }
+
+    #[test]
+    fn a_message_beyond_the_budget_goes_to_one_queue_at_a_time() {
+        let copies = Copies::of(&broker(), 16 * MIB, 1_000);
+        for _ in 0..1_000 {
+            let _sent = Copies::take(copies.as_ref(), 16 * MIB).unwrap();
+            assert!(Copies::take(copies.as_ref(), 16 * MIB).is_none());
+        }
+    }
+}
