@@ -340,23 +340,26 @@ class OperatorCaps(TenantTest):
 
 
 class Uploads(TenantTest):
-    def begin_upload(self, size):
-        """Sends the first frame of a body, and returns the connection."""
-        connection = self.connect()
-        number = connection.channel().channel_number
+    def begin_upload(self, channel, size):
+        """Sends the first frame of a body."""
+        connection, number = channel.connection, channel.channel_number
         frames = [
             pika.frame.Method(number, pika.spec.Basic.Publish(routing_key="videos")),
             pika.frame.Header(number, size, pika.BasicProperties()),
             pika.frame.Body(number, b"v"),
         ]
         connection._impl._transport._sock.sendall(b"".join(frame.marshal() for frame in frames))
-        return connection
 
     def test_stalled_uploads_hold_only_what_has_arrived(self):
+        # Logins are slow, so they all precede the uploads and their timeouts.
         self.add_tenant("studio")
-        connections = [self.begin_upload(16_000_000) for _ in range(40)]
-        self.assertTrue(is_confirmed(self.channel(), "", "videos", b"v" * 16_000_000))
+        studio, *stalled = [self.channel() for _ in range(41)]
         self.add_tenant("shop")
-        self.assertTrue(is_confirmed(self.channel(), "", "invoices", b"i" * 16_000_000))
-        connections[0].process_data_events(0)
-        self.assertTrue(connections[0].is_open, "the others must not have waited for a timeout")
+        shop = self.channel()
+        for channel in stalled:
+            self.begin_upload(channel, 16_000_000)
+        self.assertTrue(is_confirmed(studio, "", "videos", b"v" * 16_000_000))
+        self.assertTrue(is_confirmed(shop, "", "invoices", b"i" * 16_000_000))
+        first = stalled[0].connection
+        first.process_data_events(0)
+        self.assertTrue(first.is_open, "the others must not have waited for a timeout")
