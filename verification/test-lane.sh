@@ -8,7 +8,8 @@
 #   test-lane.sh process|simulator|other|all BINARY [ARGUMENT...]
 set -euo pipefail
 
-time_limit="${TEST_TIME_LIMIT:-25m}"
+# It only ends a hang. All process tests are one binary, which can need 30 minutes on two slow cores.
+time_limit="${TEST_TIME_LIMIT:-45m}"
 
 case "$CARGO_PKG_NAME" in
     bellwether-integration-tests) lane=process ;;
