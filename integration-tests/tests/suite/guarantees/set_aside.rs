@@ -16,8 +16,11 @@ const NOT_RESENT: u64 = 9_000_000_003;
 impl Scenario {
     /// Cuts the power while only the leader has stored three messages. That broker boots last,
     /// after two of them were resent, and its id is returned.
+    ///
+    /// The leader may drop a paused follower from the ISR, and restarted followers need two members
+    /// for an election. Of four replicas, it must keep three.
     async fn set_aside_an_unconfirmed_tail(&mut self) -> u32 {
-        let declare = ["queue", "declare", "orders", "--deduplicate-by", "header"];
+        let declare = ["queue", "declare", "orders", "--replicas=4", "--deduplicate-by=header"];
         self.run_cli(&[&declare[..], &["--cache-ttl", "1h"]].concat()).await.expect_success();
         self.cluster.whole(&["orders"]).await.unwrap();
         let leader = self.cluster.leader_of("orders").await.unwrap();
@@ -78,7 +81,7 @@ async fn publish_keyed(operator: &Operator, number: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn republish_skips_only_what_the_queue_has_stored_again() {
-    let mut scenario = Scenario::with_flags(&["--lag-limit", "30s"]).await;
+    let mut scenario = Scenario::with_brokers(4, &["--lag-limit", "30s"]).await;
     scenario.set_aside_an_unconfirmed_tail().await;
     let listed = scenario.set_aside_list().await;
     assert_eq!(listed["files"][0]["messages"], 3, "{listed:#}");
@@ -91,7 +94,7 @@ async fn republish_skips_only_what_the_queue_has_stored_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broker_with_set_aside_files_is_retired_only_if_they_are_given_up() {
-    let mut scenario = Scenario::with_brokers(4, &["--lag-limit", "30s"]).await;
+    let mut scenario = Scenario::with_brokers(5, &["--lag-limit", "30s"]).await;
     let holder = scenario.set_aside_an_unconfirmed_tail().await;
     let id = holder.to_string();
     let retire = ["cluster", "retire", &id];
