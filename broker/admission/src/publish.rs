@@ -1,5 +1,6 @@
 //! The rules for publishes: the address, the message's size, the memory alarm, and the trace span.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_cluster::auth::ResourceKind;
@@ -11,6 +12,7 @@ use bellwether_protocol::message::{
 };
 use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, QueueName, RoutingKey};
 use bellwether_protocol::topic_log::is_topic_log_id;
+use bellwether_telemetry::memory::TransactionMemory;
 use bellwether_telemetry::traces::{Parent, Step, Traces};
 use bytes::Bytes;
 use opentelemetry::KeyValue;
@@ -231,15 +233,34 @@ impl Admission {
         self.metrics().memory.is_above_limit()
     }
 
-    /// Admits the growth of a transaction to `bytes`.
-    pub fn transaction(&self, bytes: u64) -> Result<(), Refusal> {
-        let max = self.connection.transaction_bytes_max;
-        if bytes <= max && self.metrics().memory.has_room_for_transaction(bytes) {
+    /// Admits the growth of a transaction by `more` bytes. The waker must make the caller call
+    /// [`Admission::open_transaction`].
+    pub fn transaction(
+        &self,
+        memory: &mut TransactionMemory,
+        more: usize,
+        waker: impl FnOnce() -> Arc<dyn Fn() + Send + Sync>,
+    ) -> Result<(), Refusal> {
+        let (bytes, max) = (memory.bytes() + more as u64, self.connection.transaction_bytes_max);
+        if bytes <= max && memory.grow(bytes, waker) {
             return Ok(());
         }
         let text = format!(
             "there is no memory for a transaction of {bytes} bytes; at most {max} are allowed \
              (publish-bytes-in-flight-max, memory-limit), so commit more often"
+        );
+        Err(self.over_limit(ErrorCode::LimitReached, text))
+    }
+
+    /// Fails if a transaction must end, because smaller ones need its memory.
+    pub fn open_transaction(&self, memory: &TransactionMemory) -> Result<(), Refusal> {
+        if !memory.must_end() {
+            return Ok(());
+        }
+        let text = format!(
+            "this transaction of {} bytes was rolled back, because it was the largest and others \
+             needed the memory (memory-limit); commit more often",
+            memory.bytes()
         );
         Err(self.over_limit(ErrorCode::LimitReached, text))
     }

@@ -44,7 +44,7 @@ impl Scraper {
     }
 
     pub(super) fn is_memory_full(&self) -> bool {
-        self.metrics.memory.is_above_limit()
+        self.metrics.has_memory_alarm()
     }
 
     pub(super) fn is_disk_full(&self) -> bool {

@@ -135,7 +135,7 @@ impl Fetch {
         else {
             return Err(FetchError::UnexpectedFrame);
         };
-        let mut held = MemoryCharge::new(&self.shared.metrics, Pool::Snapshots, 0);
+        let mut held = MemoryCharge::new(&self.shared.metrics, Pool::Reads, 0);
         let state = receive_state(&mut framed, state_bytes, &mut held).await?;
         self.send_to_shard(SnapshotPart::Head { at, high_watermark, epochs, state }).await;
         drop(held);
@@ -177,7 +177,7 @@ impl Fetch {
         mut frame: PeerFrame,
         progress: &mut Progress,
     ) -> Result<(), FetchError> {
-        let mut held = MemoryCharge::new(&self.shared.metrics, Pool::Snapshots, 0);
+        let mut held = MemoryCharge::new(&self.shared.metrics, Pool::Reads, 0);
         let mut buffer = BytesMut::new();
         let (mut received_bytes, mut skip_after) = (0, UNNEEDED_BYTES_MAX);
         loop {

@@ -228,7 +228,7 @@ impl Statistics {
         facts.processors = std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u32);
         facts.memory_used = whole(resident);
         facts.memory_limit = metrics.memory.total_limit().unwrap_or(u64::MAX);
-        facts.memory_alarm = metrics.memory.is_above_limit();
+        facts.memory_alarm = metrics.has_memory_alarm();
         facts.disk_free = metrics.disk_free_bytes.get();
         facts.disk_free_limit = config.borrow().storage.disk_free_min;
         facts.disk_alarm = metrics.disk_full.get() > 0;

@@ -30,6 +30,8 @@ pub struct JournalMetrics {
     pub waiting_bytes: AtomicU64,
     /// Bytes in the batch caches of all shards.
     pub cache_bytes: AtomicU64,
+    /// The percentage of their size that the caches leave to others. The journal's owner sets it.
+    pub cache_yield_percent: AtomicU64,
     /// Bytes in all segment files, spares included.
     pub disk_bytes: AtomicU64,
     /// Bytes of unsettled messages and current checkpoints on disk.

@@ -125,8 +125,7 @@ impl EventPublisher {
 
     fn report_alarms(&mut self) {
         let Service { metrics, catalog, .. } = &*self.service;
-        let now =
-            [("memory", metrics.memory.is_above_limit()), ("disk", metrics.disk_full.get() > 0)];
+        let now = [("memory", metrics.has_memory_alarm()), ("disk", metrics.disk_full.get() > 0)];
         for ((source, is_set), was_set) in now.into_iter().zip(&mut self.alarms) {
             if std::mem::replace(was_set, is_set) != is_set {
                 let key = if is_set { "alarm.set" } else { "alarm.cleared" };

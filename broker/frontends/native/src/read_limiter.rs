@@ -59,7 +59,7 @@ impl ReadLimiter {
             has_producers: false,
             paused: false,
             buffer_memory: MemoryCharge::new(metrics, Pool::Connections, 0),
-            request_memory: MemoryCharge::new(metrics, Pool::Requests, 0),
+            request_memory: MemoryCharge::new(metrics, Pool::Connections, 0),
         }
     }
 

@@ -207,6 +207,7 @@ impl Session {
     fn write_pending(&mut self, reads: bool) -> Result<(), Stop> {
         let connection = &mut self.connection;
         self.receipts.write(connection, self.version)?;
+        self.transactions.check(connection).map_err(|error| Stop::Failed(error, None))?;
         self.subscriptions.advance(connection, reads).map_err(|error| Stop::Failed(error, None))?;
         if self.beat_at().is_some_and(|at| at <= self.connection.now) {
             self.connection.output.extend_from_slice(b"\n");

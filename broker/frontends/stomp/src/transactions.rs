@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bellwether_amqp::Exception;
 use bellwether_stomp::{Command, Frame};
-use bellwether_telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::TransactionMemory;
 use bytes::Bytes;
 
 use super::checked_id;
@@ -19,12 +19,12 @@ const OPEN_MAX: usize = 1_024;
 
 pub(super) struct Transactions {
     open: BTreeMap<String, Vec<Frame>>,
-    memory: MemoryCharge,
+    memory: TransactionMemory,
 }
 
 impl Transactions {
     pub fn new(connection: &Connection) -> Transactions {
-        let memory = MemoryCharge::new(&connection.client.service.metrics, Pool::Connections, 0);
+        let memory = TransactionMemory::new(&connection.client.service.metrics);
         Transactions { open: BTreeMap::new(), memory }
     }
 
@@ -43,9 +43,8 @@ impl Transactions {
     pub fn add(&mut self, frame: Frame, connection: &Connection) -> Result<(), Exception> {
         let id = frame.required("transaction")?;
         let frames = self.open.get_mut(id).ok_or_else(|| not_open(id))?;
-        let bytes = self.memory.bytes() + frame.bytes() as u64;
-        connection.client.admission.transaction(bytes).map_err(refused)?;
-        self.memory.set(bytes);
+        let (bytes, waker) = (frame.bytes(), || connection.waker());
+        connection.client.admission.transaction(&mut self.memory, bytes, waker).map_err(refused)?;
         // The copy does not keep the read buffer alive.
         frames.push(Frame { body: Bytes::copy_from_slice(&frame.body), ..frame });
         Ok(())
@@ -55,9 +54,13 @@ impl Transactions {
     pub fn end(&mut self, frame: &Frame) -> Result<Vec<Frame>, Exception> {
         let id = frame.required("transaction")?;
         let frames = self.open.remove(id).ok_or_else(|| not_open(id))?;
-        self.memory
-            .set(self.memory.bytes() - frames.iter().map(Frame::bytes).sum::<usize>() as u64);
+        self.memory.release(frames.iter().map(Frame::bytes).sum::<usize>() as u64);
         Ok(frames)
+    }
+
+    /// Fails if the open transactions must give up their memory.
+    pub fn check(&self, connection: &Connection) -> Result<(), Exception> {
+        connection.client.admission.open_transaction(&self.memory).map_err(refused)
     }
 
     pub fn has_sends(&self, commit: &Frame) -> bool {

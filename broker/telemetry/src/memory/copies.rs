@@ -3,14 +3,16 @@
 //! it also stands for the copies on that queue's other replicas.
 //!
 //! *Invariant:* the copies of a publish are no larger than the publish, plus what it has got from a
-//! budget that all fanouts share. So a publish to one queue never waits here, and a fanout always
-//! advances by at least one queue at a time.
+//! budget that all fanouts share. So a fanout advances by at least one queue at a time. A publish's
+//! own copy waits only in a full broker, and only for copies that leaders have been sent.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Pool;
-use super::intake::{LARGE_MESSAGE_BYTES, SMALL_MESSAGE_BYTES_MAX};
+use super::intake::{
+    LARGE_MESSAGE_BYTES, SENT_COPIES_PERCENT, SMALL_MESSAGE_BYTES_MAX, is_at_reserve_with,
+};
 use crate::metrics::{Gauge, Metrics};
 
 /// How often a copy that waits asks again, unless an outcome of its own publisher comes first.
@@ -63,12 +65,23 @@ impl Copies {
         let Some(copies) = copies else { return Some(CopyCharge(None)) };
         let own = copies.own.get();
         let is_own = own == 0 || own + bytes <= copies.publish_bytes;
-        if !is_own && !copies.fits_shared_budget(bytes) {
+        let fits = if is_own { copies.fits_own(bytes) } else { copies.fits_shared_budget(bytes) };
+        if !fits {
             return None;
         }
         let charged = Charged { of: Arc::clone(copies), bytes, is_own };
         charged.count(Gauge::add);
         Some(CopyCharge(Some(charged)))
+    }
+
+    /// The publishes that have waited for a queue would otherwise all be copied when it is back.
+    fn fits_own(&self, bytes: u64) -> bool {
+        let memory = &self.metrics.memory;
+        let (all, large) = (memory.copies.own.get(), memory.copies.large.get());
+        let of_its_size =
+            if bytes > LARGE_MESSAGE_BYTES { large } else { all.saturating_sub(large) };
+        memory.total_limit().is_none_or(|limit| of_its_size < limit / 100 * SENT_COPIES_PERCENT)
+            || !is_at_reserve_with(&self.metrics, all + bytes)
     }
 
     /// Large copies leave a quarter of the budget to smaller ones.
@@ -130,6 +143,17 @@ mod tests {
         assert_eq!(take_all(&metrics, MIB, 100).len(), 1 + 7);
         let CopyTotals { own, large, shared } = &metrics.memory.copies;
         assert_eq!([own, large, shared].map(Gauge::get), [0; 3]);
+    }
+
+    #[test]
+    fn publishes_that_fill_the_broker_are_sent_a_few_at_a_time() {
+        let metrics = broker();
+        let send = |bytes| Vec::from_iter((0..20).flat_map(|_| take_all(&metrics, bytes, 1)));
+        metrics.publish_bytes_in_flight.set(40 * MIB);
+        assert_eq!(send(MIB).len(), 20);
+        metrics.publish_bytes_in_flight.set(75 * MIB);
+        let large = send(MIB);
+        assert_eq!((large.len(), send(MIB / 8).len()), (10, 20));
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod permits;
 mod spare;
 mod stalled;
 mod system;
+mod transactions;
 mod uploads;
 
 use std::sync::OnceLock;
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub use copies::{COPY_RETRY_INTERVAL, Copies, CopyCharge};
 pub use intake::{
     LARGE_MESSAGE_BYTES, SENT_PUBLISH_WEIGHT, SMALL_MESSAGE_BYTES_MAX, has_room_for_message,
+    is_at_reserve,
 };
 pub use monitor::{Sources, watch};
 pub use permits::{PermitWaiter, PlaceInLine};
@@ -28,6 +30,7 @@ pub use spare::{SHRINK_INTERVAL, SPARE_ENTRIES_MAX, free_if_large};
 pub use stalled::ClientOutput;
 pub use system::{MachineMemory, machine_memory};
 use tokio::sync::Notify;
+pub use transactions::TransactionMemory;
 pub use uploads::{UPLOAD_RETRY_INTERVAL, Upload, Uploader};
 
 use super::metrics::Gauge;
@@ -89,13 +92,9 @@ pools! {
     Answers "client_answers";
     /// Frames waiting to be written to other brokers.
     Peers "peer_outboxes";
-    /// Data read from disk for consumers, followers and recovery that has not been handed over yet.
+    /// Data read from this disk, or from a leader's for a snapshot, that has not been handed over.
     Reads "disk_reads";
-    /// Snapshots being received.
-    Snapshots "snapshots";
-    /// Unanswered client requests.
-    Requests "requests";
-    /// Read buffers and TLS state of connections.
+    /// Read buffers, unanswered requests, open transactions and TLS state of connections.
     Connections "connections";
     /// Reservations for partially received large frames.
     Frames "large_frames";
@@ -137,9 +136,7 @@ impl PoolLimits {
             Pool::Peers => percent(10),
             Pool::Links => percent(30),
             Pool::Reads => percent(10),
-            Pool::Snapshots => percent(10),
             Pool::Answers => percent(5).max(4 * MIB),
-            Pool::Requests => percent(2),
             // A TLS handshake takes 48 KiB, so over 100 fit even at the minimum limit.
             Pool::Handshakes => percent(8),
             Pool::Connections | Pool::Producers => percent(20),
@@ -172,6 +169,7 @@ pub struct Memory {
     pub permits: permits::Permits,
     pub uploads: uploads::Uploads,
     copies: copies::CopyTotals,
+    transactions: transactions::OpenTransactions,
     pub overdraft: overdraft::Overdraft,
     pub clients: stalled::StalledClients,
     /// The replicas that share [`Pool::Queues`].
@@ -222,15 +220,6 @@ impl Memory {
         self.limit_of(pool).is_some_and(|limit| self.held(pool).get() >= limit)
     }
 
-    /// Whether an open transaction may grow to `bytes`. In a full pool it must leave as much room
-    /// again, so the largest is refused first and smaller ones get through.
-    #[must_use]
-    pub fn has_room_for_transaction(&self, bytes: u64) -> bool {
-        let Some(limit) = self.limit_of(Pool::Connections) else { return true };
-        let held = self.held(Pool::Connections).get();
-        bytes <= SMALL_MESSAGE_BYTES_MAX || held < limit || held + bytes <= limit / 2 * 3
-    }
-
     /// Waits until the response pool has capacity. Only one task may wait at a time.
     pub async fn wait_for_response_capacity(&self) {
         while self.is_full(Pool::Answers) {
@@ -238,8 +227,8 @@ impl Memory {
         }
     }
 
-    /// Whether the memory alarm is set. No publish credit is then granted, while deliveries,
-    /// settles and deletes continue so that memory drains.
+    /// Whether the memory alarm stops all publishers. No publish credit is then granted, while
+    /// deliveries, settles and deletes continue so that memory drains.
     #[must_use]
     pub fn is_above_limit(&self) -> bool {
         self.above.load(Ordering::Relaxed)
@@ -248,11 +237,7 @@ impl Memory {
     /// Re-evaluates the memory alarm, with hysteresis. Returns the new state if it changed.
     pub fn update_alarm(&self) -> Option<bool> {
         let limit = self.total_limit()?;
-        // Withholding credit frees no producer. Tables that only another broker can shrink would
-        // block publishes for good if they counted beyond their share.
-        let producers = self.held(Pool::Producers).get();
-        let excess = producers.saturating_sub(self.limit_of(Pool::Producers)?);
-        let total = self.total().saturating_sub(excess);
+        let total: u64 = Pool::ALL.iter().map(|pool| self.counted(*pool)).sum();
         let was = self.is_above_limit();
         let is = match was {
             false => total >= limit / 100 * STOP_PERCENT || self.peer_pool_is_full(),
@@ -260,6 +245,13 @@ impl Memory {
         };
         self.above.store(is, Ordering::Relaxed);
         (is != was).then_some(is)
+    }
+
+    /// The bytes of a pool that count toward stopping publishers. That frees no producer, so tables
+    /// that only another broker can shrink would stop them for good if they counted in full.
+    fn counted(&self, pool: Pool) -> u64 {
+        let share = self.limit_of(pool).filter(|_| pool == Pool::Producers);
+        self.held(pool).get().min(share.unwrap_or(u64::MAX))
     }
 
     /// Whether the alarm is on while large frames exceed their pool.
@@ -270,6 +262,14 @@ impl Memory {
     /// The peer pool has no other backpressure, and only fewer publishes can shrink it.
     fn peer_pool_is_full(&self) -> bool {
         self.is_full(Pool::Peers)
+    }
+}
+
+impl super::metrics::Metrics {
+    /// Whether operators see a memory alarm: large messages wait, or all of them do.
+    #[must_use]
+    pub fn has_memory_alarm(&self) -> bool {
+        self.memory_above_limit.get() > 0
     }
 }
 
@@ -372,18 +372,6 @@ mod tests {
         assert_eq!(metrics.memory.update_alarm(), None);
         let _others = MemoryCharge::new(&metrics, Pool::Outboxes, 800 * MIB);
         assert_eq!(metrics.memory.update_alarm(), Some(true));
-    }
-
-    #[test]
-    fn an_idle_transaction_that_fills_the_pool_leaves_room_for_smaller_ones() {
-        let metrics = limited(100 * MIB);
-        let fits = || [2, MIB, 21 * MIB].map(|it| metrics.memory.has_room_for_transaction(it));
-        let mut held = MemoryCharge::new(&metrics, Pool::Connections, 19 * MIB);
-        assert_eq!(fits(), [true; 3]);
-        held.set(21 * MIB);
-        assert_eq!(fits(), [true, true, false]);
-        held.set(40 * MIB);
-        assert_eq!(fits(), [true, false, false]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::Pool;
+use super::intake::{cache_yield_percent, is_at_reserve};
 use super::stalled::SAMPLE_INTERVAL;
 use crate::beat;
 use crate::log_rate_limit::SharedLogRateLimiter;
@@ -21,6 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The interval while the memory in use stays the same.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// For how long large messages must wait, or not wait, before the alarm follows. A burst of them
+/// reaches the reserve for a moment.
+const RESERVE_ALARM_DELAY: Duration = Duration::from_secs(1);
 
 /// Reading the allocator's total visits all its arenas.
 const ALLOCATOR_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,9 +55,10 @@ async fn keep_polling(sources: &Sources) {
     let memory = &sources.metrics.memory;
     let mut last_total = None;
     let mut interval = POLL_INTERVAL;
+    let mut reserve = ReserveAlarm::default();
     loop {
         sources.metrics.tasks.set(runtime.num_alive_tasks() as u64);
-        sources.poll(interval);
+        sources.poll(interval, &mut reserve);
         let total = memory.total();
         let is_steady = last_total.replace(total) == Some(total);
         let is_idle = is_steady && !memory.is_above_limit() && !memory.has_alarm_with_overdraft();
@@ -67,6 +73,25 @@ async fn every(interval: Duration, mut work: impl FnMut()) {
     loop {
         work();
         beat::sleep(interval).await;
+    }
+}
+
+/// The part of the alarm that stops only large messages.
+#[derive(Default)]
+struct ReserveAlarm {
+    is_set: bool,
+    /// For how long the broker's state has differed from `is_set`.
+    differs_for: Duration,
+}
+
+impl ReserveAlarm {
+    fn update(&mut self, is_at_reserve: bool, elapsed: Duration) -> bool {
+        let differs = is_at_reserve != self.is_set;
+        self.differs_for = if differs { self.differs_for + elapsed } else { Duration::ZERO };
+        if self.differs_for >= RESERVE_ALARM_DELAY {
+            *self = ReserveAlarm { is_set: is_at_reserve, differs_for: Duration::ZERO };
+        }
+        self.is_set
     }
 }
 
@@ -109,7 +134,7 @@ impl Sources {
         }
     }
 
-    fn poll(&self, elapsed: Duration) {
+    fn poll(&self, elapsed: Duration, reserve: &mut ReserveAlarm) {
         self.metrics.stream_cursors_max.set(self.metrics.memory.cursors_max().unwrap_or(0));
         let Sources { metrics, journal } = self;
         let memory = &metrics.memory;
@@ -117,15 +142,27 @@ impl Sources {
         memory.held(Pool::Journal).set(journal.waiting_bytes.load(Relaxed));
         memory.held(Pool::Publishes).set(metrics.publish_bytes_in_flight.get());
         memory.overdraft.record(elapsed, memory.has_alarm_with_overdraft());
-        let Some(above) = memory.update_alarm() else { return };
+        journal.cache_yield_percent.store(cache_yield_percent(metrics), Relaxed);
+        let stops_all = memory.update_alarm() == Some(true);
+        let stops_large = reserve.update(is_at_reserve(metrics), elapsed);
+        let is_set = memory.is_above_limit() || stops_large;
+        if is_set == metrics.has_memory_alarm() && !stops_all {
+            return;
+        }
         let limit = memory.total_limit().unwrap_or(u64::MAX);
-        metrics.memory_above_limit.set(u64::from(above));
-        if above {
+        metrics.memory_above_limit.set(u64::from(is_set));
+        if stops_all {
             warn!(
                 held = memory.total(),
                 limit,
                 largest = largest_pool(metrics),
                 "the memory limit is reached: withholding publish credit until consumers drain the queues"
+            );
+        } else if is_set {
+            warn!(
+                held = memory.total(),
+                limit,
+                "unconfirmed publishes fill the memory limit: large messages wait; look for a queue that is full or has no leader"
             );
         } else {
             info!(
@@ -152,12 +189,28 @@ mod tests {
         let sources = Sources { metrics: Arc::default(), journal: Arc::default() };
         sources.metrics.memory.set_limits(PoolLimits::split(100 << 20, 1 << 20, 1 << 20));
         sources.journal.cache_bytes.store(101 << 20, Relaxed);
-        sources.poll(POLL_INTERVAL);
+        sources.poll(POLL_INTERVAL, &mut ReserveAlarm::default());
         assert!(sources.metrics.memory.is_above_limit());
         assert_eq!(sources.metrics.memory_above_limit.get(), 1);
         sources.journal.cache_bytes.store(0, Relaxed);
-        sources.poll(POLL_INTERVAL);
+        sources.poll(POLL_INTERVAL, &mut ReserveAlarm::default());
         assert!(!sources.metrics.memory.is_above_limit());
         assert_eq!(sources.metrics.memory_above_limit.get(), 0);
+    }
+
+    #[test]
+    fn large_messages_that_wait_for_a_second_raise_the_alarm_without_stopping_small_ones() {
+        let sources = Sources { metrics: Arc::default(), journal: Arc::default() };
+        let (metrics, mut reserve) = (&sources.metrics, ReserveAlarm::default());
+        metrics.memory.set_limits(PoolLimits::split(100 << 20, 25 << 20, 1 << 20));
+        let mut poll_with = |publishes: u64| {
+            metrics.publish_bytes_in_flight.set(publishes << 20);
+            sources.poll(RESERVE_ALARM_DELAY / 2, &mut reserve);
+            assert!(!metrics.memory.is_above_limit());
+            metrics.has_memory_alarm()
+        };
+        let alarms = [80, 0, 80, 80, 0, 80, 0, 0, 80].map(&mut poll_with);
+        assert_eq!(alarms, [false, false, false, true, true, true, true, false, false]);
+        assert_eq!(sources.journal.cache_yield_percent.load(Relaxed), 87);
     }
 }

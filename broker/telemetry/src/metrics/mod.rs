@@ -396,7 +396,7 @@ metrics! {
     Gauge stream_cursors_max "bellwether_stream_cursors_max"
         "The cursors that memory-limit allows. Beyond it, a stream that this broker leads has at most 1,000.";
     Gauge memory_above_limit "bellwether_memory_above_limit"
-        "1 while producers get no credit because the memory limit is exceeded.";
+        "1 while the memory limit stops all producers, or those of large messages.";
     Gauge consumers_awaiting_memory "bellwether_consumers_awaiting_memory"
         "Consumers whose next delivery waits because unread deliveries have used up their memory.";
     Gauge connections_stalled "bellwether_client_connections_stalled"

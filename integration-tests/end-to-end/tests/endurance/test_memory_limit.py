@@ -6,6 +6,7 @@ import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from itertools import islice
 from pathlib import Path
 
 import pika
@@ -15,7 +16,10 @@ from harness.amqp10_client import Amqp10Client
 from harness.mqtt_client import MqttClient
 from harness.releases.cluster import start_zookeeper
 from harness.server import Server
-from harness.stomp_client import StompClient
+from harness.stomp_client import StompClient, StompError
+from harness.stream_client import StreamClient
+from paho.mqtt.client import CallbackAPIVersion, Client, MQTTv311
+from pika.exceptions import ChannelClosedByBroker
 
 MIB = 1 << 20
 LIMIT = 128 * MIB
@@ -32,7 +36,7 @@ class OneBroker(unittest.TestCase):
     @classmethod
     def start(cls, *flags, **options):
         flags = (f"--memory-limit={LIMIT}", *flags)
-        listeners = ("mqtt", "stomp", "admin", *options.pop("listeners", ()))
+        listeners = ("mqtt", "stomp", "websocket", "stream", "admin", *options.pop("listeners", ()))
         return cls.enterClassContext(Server(*flags, listeners=listeners, **options))
 
     @classmethod
@@ -49,12 +53,17 @@ class OneBroker(unittest.TestCase):
     def url(self, scheme, number):
         return f"{scheme}://{':'.join(LOGIN)}@{self.broker(number).addresses[scheme]}/"
 
-    def channel(self, number=0):
+    def metric(self, name, number=0):
+        admin = Http(f"http://{self.broker(number).addresses['admin']}", login=None)
+        return float(re.search(rf"\nbellwether_{name} (\S+)", admin.get("/metrics").body.decode())[1])
+
+    def channel(self, number=0, confirms=True):
         url = self.url("amqp", number) + "?heartbeat=0"
         connection = pika.BlockingConnection(pika.URLParameters(url))
         self.addCleanup(lambda: connection.is_open and connection.close())
         channel = connection.channel()
-        channel.confirm_delivery()
+        if confirms:
+            channel.confirm_delivery()
         return channel
 
     def declare(self, name, **arguments):
@@ -112,16 +121,30 @@ class OneBroker(unittest.TestCase):
 
         self.together(12, publish, [self.declare("scans")])
 
+    def over_mqtt(self, url, body):
+        with closing(MqttClient(url, f"scanner-{threading.get_ident()}", login=LOGIN)) as client:
+            self.assertTrue(client.publish("scans", body))
+
     def test_mqtt_largest_messages(self):
         self.app.queue_bind(self.declare("scans"), "amq.topic", "scans")
         body = bytes(LARGEST)
+        self.together(12, lambda it: self.over_mqtt(self.url("mqtt", it), body), ["scans"])
 
-        def publish(number):
-            url = self.url("mqtt", number)
-            with closing(MqttClient(url, f"scanner-{number}", login=LOGIN)) as client:
-                self.assertTrue(client.publish("scans", body))
+    def test_websocket_fanout(self):
+        queues, body = self.fanout(), bytes(MIB // 2)
+        for queue in queues:
+            self.app.queue_bind(queue, "amq.topic", "scans")
+        self.together(10, lambda it: self.over_mqtt(self.url("ws", it) + "mqtt", body), queues)
 
-        self.together(12, publish, ["scans"])
+    def test_stream_protocol_burst(self):
+        self.declare("scans", **{"x-queue-type": "stream"})
+        message = proton.Message(body=bytes(1_000_000), inferred=True).encode()
+        addresses = [self.broker(number).addresses["stream"] for number in range(150)]
+        clients = [self.enterContext(closing(StreamClient(it))) for it in addresses]
+        for client in clients:
+            client.log_in(*LOGIN, "/")
+            client.declare_publisher(1, "scans")
+        self.together(len(clients), lambda it: clients[it].publish(1, message), ["scans"])
 
     def test_stomp_burst_on_many_connections(self):
         urls = [self.url("stomp", number) for number in range(900)]
@@ -144,17 +167,84 @@ class OneBroker(unittest.TestCase):
         self.declare("expiring", **{"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"})
         self.over_amqp(8, "", "expiring", MIB, self.fanout())
 
+    def test_steps_to_a_fanout(self):
+        self.declare("jobs")
+        for _ in range(8):
+            self.app.basic_publish("", "jobs", b"job")
+        step = ("--raw", "--to-exchange=amq.fanout", f"--exec=head -c {MIB} /dev/zero")
+        work = ("consume", "jobs", "--count=1", *step)
+        self.together(8, lambda it: self.broker(it).cli(*work), self.fanout())
+
+    def test_shovels_to_a_fanout(self):
+        api = Http(f"http://{self.broker(0).addresses['http']}", LOGIN)
+
+        def publish(number):
+            ends = {"src-queue": f"in-{number}", "dest-exchange": "amq.fanout"}
+            value = {"src-uri": "amqp://", "dest-uri": "amqp://", **ends}
+            path = f"/api/parameters/shovel/%2F/in-{number}"
+            self.assertEqual(api.put(path, {"value": value}).status, 201)
+            self.addCleanup(api.delete, path)
+
+        for number in range(8):
+            self.app.basic_publish("", self.declare(f"in-{number}"), bytes(MIB))
+        self.together(8, publish, self.fanout())
+
+    def camera(self):
+        """MQTT 3 cannot report a refusal, so the broker holds its messages for a full queue."""
+        client = Client(CallbackAPIVersion.VERSION2, protocol=MQTTv311, reconnect_on_failure=False)
+        client.username_pw_set(*LOGIN)
+        client.connect("127.0.0.1", self.broker(0).port("mqtt"), keepalive=0)
+        client.loop_start()
+        self.addCleanup(client.disconnect)
+        return client
+
+    def test_publishes_for_a_full_queue_raise_the_alarm_and_let_small_ones_drain_it(self):
+        self.declare("scans", **{"x-max-length": 1, "x-overflow": "reject-publish"})
+        self.app.queue_bind("scans", "amq.topic", "scans")
+        self.declare("results")
+        body, sent = bytes(4 * MIB), []
+        with self.within_the_limit():
+            for _ in range(40):
+                sent.append(self.camera().publish("scans", body, qos=1))
+            eventually("the alarm is on", lambda: self.metric("memory_above_limit"))
+            self.app.basic_publish("", "results", b"small")
+            self.assertTrue(self.metric("memory_above_limit"))
+            worker = self.channel()
+            scans = worker.consume("scans", inactivity_timeout=TIMEOUT_SECONDS)
+            for method, _, scan in islice(scans, len(sent)):
+                self.assertTrue(scan == body)
+                worker.basic_publish("", "results", b"small")
+                worker.basic_ack(method.delivery_tag)
+            eventually("all are confirmed", lambda: all(it.is_published() for it in sent))
+        eventually("the alarm is off", lambda: not self.metric("memory_above_limit"))
+
+    def test_an_idle_transaction_gives_way_to_a_smaller_one(self):
+        self.declare("orders")
+        idle = self.enterContext(closing(StompClient(self.url("stomp", 0), LOGIN)))
+        idle.call("BEGIN", {"transaction": "1"})
+        for _ in range(24):
+            idle.call("SEND", {"destination": "/amq/queue/orders", "transaction": "1"}, bytes(MIB))
+        first, second = self.channel(confirms=False), self.channel(confirms=False)
+        for channel, mebibytes in ((first, 22), (second, 12)):
+            channel.tx_select()
+            for _ in range(mebibytes):
+                channel.basic_publish("", "orders", bytes(MIB))
+            channel.basic_qos()
+        second.tx_commit()
+        self.assertRaisesRegex(StompError, "rolled back", idle.receive)
+        self.assertRaisesRegex(ChannelClosedByBroker, "rolled back", first.tx_commit)
+        self.assertEqual(self.count("orders"), 12)
+
     def test_busy_workers_stay_connected_and_get_their_messages_in_order(self):
-        queues = [self.declare(f"scans-{number}") for number in range(4)]
+        limits = ({}, {}, {"x-max-length": 100}, {"x-message-ttl": 3_600_000})
+        queues = [self.declare(f"scans-{number}", **it) for number, it in enumerate(limits)]
         for queue in queues:
             for number in range(8):
                 self.app.basic_publish("", queue, bytes([number]) * 4 * MIB)
         workers = [self.channel().consume(queue) for queue in queues]
         for worker in workers:
             self.assertEqual(next(worker)[2][0], 0)
-        metrics = Http(f"http://{self.broker(0).addresses['admin']}", login=None)
-        stalled = b"\nbellwether_client_connections_stalled 4\n"
-        eventually("all are stalled", lambda: stalled in metrics.get("/metrics").body)
+        eventually("all are stalled", lambda: self.metric("client_connections_stalled") == 4)
         self.app.basic_publish("", self.declare("other"), bytes(MIB))
         self.assertEqual(len(next(self.channel().consume("other"))[2]), MIB)
         for worker in workers:

@@ -36,6 +36,9 @@ pub struct InboxBudget {
     pub overshoot: Arc<Overshoot>,
     has_consumed: AtomicBool,
     is_exhausted: AtomicBool,
+    /// Whether the owner calls [`InboxBudget::caught_up`].
+    has_output: AtomicBool,
+    is_writing_large: AtomicBool,
     is_shed: AtomicBool,
     is_revoked: AtomicBool,
 }
@@ -56,10 +59,29 @@ impl InboxBudget {
         let mut state = self.lock();
         state.blocked_bytes = state.bytes;
         self.set_exhausted(state, false);
-        if self.is_shed() {
+        if self.awaits_output() {
             self.is_shed.store(false, Ordering::Release);
+            self.is_writing_large.store(false, Ordering::Release);
             update_members(self.lock());
         }
+    }
+
+    /// Promises a call of [`InboxBudget::caught_up`] whenever the connection's output has drained.
+    pub fn follow_output(&self) {
+        self.has_output.store(true, Ordering::Release);
+    }
+
+    /// Keeps further messages in their queues until the connection has written a large one. A client
+    /// that then reads nothing has no inbox to return, which not every queue could take back.
+    pub(super) fn write_large(&self) {
+        if self.has_output.load(Ordering::Acquire) {
+            self.is_writing_large.store(true, Ordering::Release);
+        }
+    }
+
+    /// Whether the windows are closed until the connection has caught up.
+    pub(super) fn awaits_output(&self) -> bool {
+        self.is_shed() || self.is_writing_large.load(Ordering::Acquire)
     }
 
     /// Closes every window, and returns the waiting messages to their queues, until the connection

@@ -12,7 +12,7 @@ use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::Closing;
 use bellwether_telemetry::held_bytes::HeldBytes;
-use bellwether_telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::{LARGE_MESSAGE_BYTES, MemoryCharge, Pool};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -134,6 +134,7 @@ impl Shared {
             self.update_locked(|Locked { state, keyed, held, .. }| {
                 let taken = state.take(max_messages)?;
                 self.count_held(held, &taken);
+                self.note_size(&taken);
                 keyed.refresh(&self.host, self.queue, cluster);
                 keyed.on_taken(&taken.run, state);
                 Some((taken, keyed.checks_message_ids))
@@ -345,9 +346,21 @@ impl Shared {
     fn window(&self, state: &SubscriptionState) -> u64 {
         let budget = &self.budget;
         match self.is_memory_low() {
-            _ if budget.is_exhausted() || budget.is_shed() || budget.is_revoked() => 0,
+            _ if budget.is_exhausted() || budget.awaits_output() || budget.is_revoked() => 0,
             true => WINDOW_BYTES_LOW_MEMORY,
             false => (state.bytes_read() / 8).clamp(WINDOW_BYTES, READER_WINDOW_BYTES_MAX),
+        }
+    }
+
+    /// Fetching a large message while the last is written is faster, so it stops only once a
+    /// quarter of the outbox pool is in use.
+    fn note_size(&self, taken: &Taken) {
+        let (messages, memory) = (&taken.run.messages, &self.relay.inner.metrics.memory);
+        if messages.len() as u64 > LARGE_MESSAGE_BYTES * u64::from(messages.count())
+            && let Some(limit) = memory.limit_of(Pool::Outboxes)
+            && memory.held(Pool::Outboxes).get() >= limit / 4
+        {
+            self.budget.write_large();
         }
     }
 

@@ -12,6 +12,8 @@ const RECENT_BATCHES: usize = 8;
 
 pub struct Cache {
     bytes_max: u64,
+    /// The part of `bytes_max` that may be used now.
+    budget: u64,
     /// Memory overhead of a cached batch in bytes.
     overhead: u64,
     bytes: u64,
@@ -27,6 +29,7 @@ impl Cache {
     pub fn new(bytes_max: u64, overhead: u64) -> Cache {
         Cache {
             bytes_max,
+            budget: bytes_max,
             overhead,
             bytes: 0,
             tails: FxHashMap::default(),
@@ -40,6 +43,12 @@ impl Cache {
         self.bytes
     }
 
+    /// Leaves `percent` of the cache's size unused. Returns whether that lowers its budget.
+    pub fn yield_percent(&mut self, percent: u64) -> bool {
+        let budget = self.bytes_max - self.bytes_max / 100 * percent.min(100);
+        budget < std::mem::replace(&mut self.budget, budget)
+    }
+
     /// Adds a batch after the last one of its log.
     pub fn push(&mut self, batch: Batch) {
         let queue = batch.queue();
@@ -51,7 +60,7 @@ impl Cache {
     /// Evicts the oldest batches while over budget. Stops at the first batch that is not yet on
     /// disk.
     pub fn trim(&mut self, on_disk: impl Fn(QueueId, Offset) -> bool) {
-        while self.bytes > self.bytes_max {
+        while self.bytes > self.budget {
             let Some(&(queue, base)) = self.order.front() else { return };
             if let Some(tail) = self.tails.get_mut(&queue)
                 && tail.front().is_some_and(|first| first.base() == base)
@@ -146,6 +155,21 @@ mod tests {
         let used = batch.bytes().len() + slots * 3 / 2;
         cache.push(batch);
         assert!(cache.bytes() >= used as u64, "{} of {used} bytes are counted", cache.bytes());
+    }
+
+    #[test]
+    fn a_cache_that_yields_evicts_only_what_is_on_disk_and_grows_again() {
+        let mut cache = Cache::new(1_000_000, 100_000);
+        (0..9).for_each(|number| cache.push(first_batch(queue(number))));
+        assert!(cache.yield_percent(75));
+        cache.trim(|one, _| one != queue(3));
+        assert_eq!(cache.tails.len(), 6);
+        cache.trim(|_, _| true);
+        assert_eq!(cache.tails.len(), 2);
+        assert!(!cache.yield_percent(0));
+        (9..16).for_each(|number| cache.push(first_batch(queue(number))));
+        cache.trim(|_, _| true);
+        assert_eq!(cache.tails.len(), 9);
     }
 
     #[test]

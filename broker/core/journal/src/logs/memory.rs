@@ -26,8 +26,11 @@ impl Logs {
         self.logs.get(&queue).map_or(0, |log| log.live_bytes())
     }
 
-    /// Updates the gauge of cache memory.
+    /// Gives up the part of the cache that others need, and updates the gauge of cache memory.
     pub(super) fn report_cache_bytes(&mut self) {
+        if self.cache.yield_percent(self.shared.metrics.cache_yield_percent.load(Relaxed)) {
+            self.trim_cache();
+        }
         update_gauge(
             &self.shared.metrics.cache_bytes,
             &mut self.reported.cache,

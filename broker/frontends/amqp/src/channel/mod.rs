@@ -198,6 +198,7 @@ impl Channel {
     pub fn advance(&mut self, cx: &mut Context) -> Result<(), Failure> {
         self.confirms.flush(cx.now, |confirm| cx.send(self.id, &confirm));
         self.check_stopped_target().or_else(|exception| self.fail(exception, cx))?;
+        self.check_transaction(cx).or_else(|exception| self.fail(exception, cx))?;
         self.end_wait(cx).or_else(|exception| self.fail(exception, cx))?;
         while self.wait.is_none()
             && let Some(frame) = self.backlog.pop_front()

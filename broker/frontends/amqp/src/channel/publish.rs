@@ -362,7 +362,7 @@ impl Channel {
 
     fn accept(&mut self, publish: Publish, body: &[u8], cx: &mut Context) -> Result<(), Exception> {
         match &mut self.transaction {
-            Some(transaction) => transaction.add_publish(publish, body, cx)?,
+            Some(transaction) => transaction.add_publish(publish, body, self.id, cx)?,
             None => {
                 if let Some(listed) = cx.consumer_index.as_ref().filter(|_| !self.confirms.enabled)
                 {

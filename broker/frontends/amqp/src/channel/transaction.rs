@@ -10,7 +10,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{LeaderLookup, Leadership};
-use bellwether_telemetry::memory::{MemoryCharge, Pool};
+use bellwether_telemetry::memory::TransactionMemory;
 
 use super::consumers::Outcome;
 use super::publish::Publish;
@@ -18,6 +18,7 @@ use super::unacked::{Run, Slot};
 use super::{Channel, Completion, Wait};
 use crate::connection::Context;
 use bellwether_frontends_common::errors::{precondition, refused};
+use bellwether_frontends_common::outbound::ChannelId;
 use bellwether_frontends_common::senders::Settling;
 
 /// The open transaction of a channel.
@@ -26,20 +27,13 @@ pub(super) struct Transaction {
     pub settles: Vec<(Run, Outcome)>,
     /// A queue refused one of the committed publishes.
     pub has_failed: bool,
-    bytes: u64,
-    memory: MemoryCharge,
+    memory: TransactionMemory,
 }
 
 impl Transaction {
     fn new(cx: &Context) -> Transaction {
-        let memory = MemoryCharge::new(&cx.client.service.metrics, Pool::Connections, 0);
-        Transaction {
-            publishes: Vec::new(),
-            settles: Vec::new(),
-            has_failed: false,
-            bytes: 0,
-            memory,
-        }
+        let memory = TransactionMemory::new(&cx.client.service.metrics);
+        Transaction { publishes: Vec::new(), settles: Vec::new(), has_failed: false, memory }
     }
 
     pub fn publish_count(&self) -> u64 {
@@ -50,11 +44,11 @@ impl Transaction {
         &mut self,
         publish: Publish,
         body: &[u8],
+        channel: ChannelId,
         cx: &Context,
     ) -> Result<(), Exception> {
-        self.bytes += (publish.bytes() + body.len()) as u64;
-        cx.client.admission.transaction(self.bytes).map_err(refused)?;
-        self.memory.set(self.bytes);
+        let (bytes, waker) = (publish.bytes() + body.len(), || cx.waker(channel));
+        cx.client.admission.transaction(&mut self.memory, bytes, waker).map_err(refused)?;
         self.publishes.push((publish, body.into()));
         Ok(())
     }
@@ -67,6 +61,14 @@ impl Channel {
         }
         self.transaction.get_or_insert_with(|| Transaction::new(cx));
         self.reply(Method::TxSelectOk, false, cx)
+    }
+
+    /// Fails if the open transaction must give up its memory. A running operation must complete on
+    /// the channel that started it, so it goes first.
+    pub(super) fn check_transaction(&self, cx: &Context) -> Result<(), Exception> {
+        let open =
+            self.transaction.as_ref().filter(|_| !matches!(self.wait, Some(Wait::Operation)));
+        open.map_or(Ok(()), |it| cx.client.admission.open_transaction(&it.memory).map_err(refused))
     }
 
     /// Ends the open transaction and begins the next.

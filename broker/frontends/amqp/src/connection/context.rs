@@ -143,14 +143,19 @@ impl Context {
         }
         Ok(Arc::new(move || registration.wake(channel.number)))
     }
+
+    /// A function that makes `channel` advance.
+    pub fn waker(&self, channel: ChannelId) -> Waker {
+        let inbox = Arc::clone(&self.inbox);
+        Arc::new(move || inbox.wake(channel.number))
+    }
 }
 
 struct Registration(Arc<Inbox>);
 
 impl Registration {
     fn wake(&self, channel: u16) {
-        self.0.events().channels.insert(channel);
-        self.0.arrived.notify_one();
+        self.0.wake(channel);
     }
 }
 
@@ -178,6 +183,11 @@ pub(super) struct Events {
 impl Inbox {
     pub(super) fn events(&self) -> MutexGuard<'_, Events> {
         self.events.lock()
+    }
+
+    fn wake(&self, channel: u16) {
+        self.events().channels.insert(channel);
+        self.arrived.notify_one();
     }
 }
 

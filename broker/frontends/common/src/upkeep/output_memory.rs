@@ -45,6 +45,7 @@ impl OutputMemory {
             wake: Box::new(wake),
         });
         metrics.memory.clients.track(&progress);
+        client.inbox_budget.follow_output();
         OutputMemory {
             metrics: Arc::clone(metrics),
             charge: MemoryCharge::new(metrics, Pool::Outboxes, 0),
