@@ -60,6 +60,13 @@ pub fn decode_frame(buffer: &mut BytesMut, frame_max: usize) -> Result<Option<Fr
     }))
 }
 
+/// The channel of the body frame that `buffer` begins with, which may be incomplete.
+#[must_use]
+pub fn body_channel(buffer: &[u8]) -> Option<u16> {
+    let mut prefix = buffer.get(..PREFIX_SIZE)?;
+    (prefix.get_u8() == BODY).then(|| prefix.get_u16())
+}
+
 /// Refuses a frame before its payload is buffered.
 fn check_prefix(kind: u8, channel: u16, size: usize, frame_max: usize) -> Result<(), Exception> {
     use ReplyCode::{FrameError, UnexpectedFrame};

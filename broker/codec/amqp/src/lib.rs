@@ -24,8 +24,8 @@ pub use arguments::{
 };
 pub use exception::{Exception, ReplyCode};
 pub use frame::{
-    ContentHeader, FRAME_OVERHEAD, Frame, PROTOCOL_HEADER, decode_frame, encode_content,
-    encode_heartbeat,
+    ContentHeader, FRAME_OVERHEAD, Frame, PROTOCOL_HEADER, body_channel, decode_frame,
+    encode_content, encode_heartbeat,
 };
 pub use method::{
     LINK_2_CAPABILITY, LINK_3_CAPABILITY, LINK_CAPABILITY, LINK_WITHOUT_CURSOR, Method,

@@ -56,14 +56,14 @@ pub(super) fn is_at_reserve_with(metrics: &Metrics, uncounted: u64) -> bool {
     limit.is_some_and(|limit| leaves_less_than(metrics, reserve(limit) + uncounted))
 }
 
-/// The percentage of the cache that must go, so that it takes nothing from the reserve. An eighth
-/// stays, which spares followers and consumers that keep up a read from disk.
+/// The percentage of the cache that must go, so that twice the reserve is free: large forwards from
+/// other brokers arrive unannounced. An eighth stays, for followers and consumers that keep up.
 pub(super) fn cache_yield_percent(metrics: &Metrics) -> u64 {
     let memory = &metrics.memory;
     let Some((limit, cache)) = memory.total_limit().zip(memory.limit_of(Pool::Cache)) else {
         return 0;
     };
-    let excess = (needed_bytes(metrics) + cache + reserve(limit)).saturating_sub(limit);
+    let excess = (needed_bytes(metrics) + cache + 2 * reserve(limit)).saturating_sub(limit);
     excess.min(cache / 8 * 7) * 100 / cache.max(1)
 }
 
@@ -123,8 +123,8 @@ mod tests {
             metrics.publish_bytes_in_flight.set(mebibytes * MIB);
             (admitted(&metrics), cache_yield_percent(&metrics))
         };
-        assert_eq!(with(40), ([true, true, true], 0));
-        assert_eq!(with(50), ([true, true, true], 40));
+        assert_eq!(with(15), ([true, true, true], 0));
+        assert_eq!(with(25), ([true, true, true], 40));
         assert_eq!(with(65), ([true, true, false], 87));
         assert_eq!(with(72), ([true, false, false], 87));
     }

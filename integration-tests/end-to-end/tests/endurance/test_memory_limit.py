@@ -111,6 +111,21 @@ class OneBroker(unittest.TestCase):
     def test_amqp_largest_messages(self):
         self.over_amqp(15, "", "scans", LARGEST, [self.declare("scans")])
 
+    def test_amqp_burst_on_many_slow_connections(self):
+        queue, body = self.declare("scans"), bytes(130_000)
+        method = pika.frame.Method(1, pika.spec.Basic.Publish(routing_key=queue))
+        header = pika.frame.Header(1, len(body), pika.BasicProperties())
+        message = b"".join(it.marshal() for it in (method, header, pika.frame.Body(1, body)))
+        channels = [self.channel(confirms=False) for _ in range(900)]
+        wires = [channel.connection._impl._transport._sock for channel in channels]
+        with self.within_the_limit():
+            for part in (message[:-10], message[-10:]):
+                for wire in wires:
+                    wire.settimeout(TIMEOUT_SECONDS)
+                    wire.sendall(part)
+                    wire.setblocking(False)
+            eventually("all have arrived", lambda: self.count(queue) == len(wires))
+
     def test_amqp10_largest_messages(self):
         message = bytes(LARGEST)
 
@@ -139,7 +154,7 @@ class OneBroker(unittest.TestCase):
     def test_stream_protocol_burst(self):
         self.declare("scans", **{"x-queue-type": "stream"})
         message = proton.Message(body=bytes(1_000_000), inferred=True).encode()
-        addresses = [self.broker(number).addresses["stream"] for number in range(150)]
+        addresses = [self.broker(number).addresses["rabbitmq-stream"] for number in range(150)]
         clients = [self.enterContext(closing(StreamClient(it))) for it in addresses]
         for client in clients:
             client.log_in(*LOGIN, "/")

@@ -1,4 +1,5 @@
-//! A body that spans several frames, while it arrives: its memory and its timeout.
+//! A body while it arrives: its memory and its timeout. A body of one frame needs this only while
+//! memory is short.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -86,20 +87,28 @@ impl PartialBody {
             self.received.extend_from_slice(frame);
             return Ok(Added::Complete);
         }
-        // What a closing connection has received is in memory already, and cannot be sent again.
-        self.upload.holds_messages = cx.delivers;
-        if !self.upload.grow(total as u64, self.size as u64) {
-            self.wait_for_memory(cx);
+        if !self.reserve(frame.len(), cx) {
             return Ok(Added::NoMemory);
-        }
-        if matches!(self.state, State::WaitingForMemory(_)) {
-            self.state = State::reading(cx);
         }
         if self.upload.is_far_beyond_pool(INTERLEAVE_FACTOR) || self.has_overdrawn_too_long(cx) {
             return Err(too_many_bodies());
         }
         self.received.extend_from_slice(frame);
         Ok(Added::Incomplete)
+    }
+
+    /// Takes the memory for `bytes` of the next frame. Returns `false` if they must wait for it.
+    pub fn reserve(&mut self, bytes: usize, cx: &Context) -> bool {
+        // What a closing connection has received is in memory already, and cannot be sent again.
+        self.upload.holds_messages = cx.delivers;
+        let total = self.size.min(self.received.len() + bytes);
+        let has_memory = self.upload.grow(total as u64, self.size as u64);
+        if !has_memory {
+            self.wait_for_memory(cx);
+        } else if matches!(self.state, State::WaitingForMemory(_)) {
+            self.state = State::reading(cx);
+        }
+        has_memory
     }
 
     /// When [`PartialBody::check`] is next due.

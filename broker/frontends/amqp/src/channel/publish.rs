@@ -16,9 +16,9 @@ use bellwether_protocol::sent_key;
 use bellwether_telemetry::memory::{SPARE_ENTRIES_MAX, has_room_for_message};
 use bytes::Bytes;
 
-use super::Channel;
 use super::partial_body::{Added, MemoryWait, PartialBody};
 use super::routes::{Address, Flushed, Lookup};
+use super::{Channel, State};
 use crate::connection::Context;
 use bellwether_frontends_common::errors::{exception, precondition, refused};
 use bellwether_frontends_common::outbound::{Message, Receipt, Route};
@@ -50,7 +50,7 @@ enum Expected {
     Method,
     Header(Arc<Address>),
     Body(Publish, usize),
-    /// The rest of a body that spans several frames.
+    /// The rest of a body that has memory of its own.
     More(Box<(Publish, PartialBody)>),
 }
 
@@ -352,6 +352,23 @@ impl Channel {
         }
         self.incoming.expected = Expected::More(partial);
         Ok(())
+    }
+
+    /// Makes `bytes` of an incomplete body frame count as part of their body, and returns whether
+    /// there is memory for them. `None` if the channel is not ready for that frame.
+    pub(crate) fn reserve_body_frame(&mut self, bytes: usize, cx: &Context) -> Option<bool> {
+        if self.state != State::Open || !self.is_idle() {
+            return None;
+        }
+        let expected = &mut self.incoming.expected;
+        *expected = match std::mem::take(expected) {
+            Expected::Body(publish, size) => {
+                Expected::More(Box::new((publish, PartialBody::new(size, cx))))
+            }
+            other => other,
+        };
+        let Expected::More(partial) = expected else { return None };
+        Some(partial.1.reserve(bytes, cx))
     }
 
     /// Fails if an incomplete body may not go on.

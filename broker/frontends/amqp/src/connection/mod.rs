@@ -27,13 +27,14 @@ use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::stats::{CountedConnection, Registration};
 use bellwether_protocol::names::VirtualHost;
-use bellwether_telemetry::memory::{MemoryCharge, Pool, Uploader};
+use bellwether_telemetry::memory::{MemoryCharge, Pool, UPLOAD_RETRY_INTERVAL, Uploader};
 use bytes::{Bytes, BytesMut};
 use close::Ending;
 use context::{Capabilities, Inbox};
 pub(super) use context::{Context, Waker};
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use input::InputMemory;
 use rustc_hash::FxHashMap;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -97,7 +98,7 @@ pub(super) struct Connection {
     counted_bytes: u64,
     /// A link's unconfirmed bytes count here instead while they wait for space.
     blocked_link_memory: MemoryCharge,
-    input_memory: MemoryCharge,
+    input: InputMemory,
     flood: FloodLimit,
 }
 
@@ -204,7 +205,7 @@ impl Connection {
             late_failure: None,
             counted_bytes: 0,
             blocked_link_memory: MemoryCharge::new(&service.metrics, Pool::Links, 0),
-            input_memory: MemoryCharge::new(&service.metrics, Pool::Connections, 0),
+            input: InputMemory::new(&service.metrics),
             flood: FloodLimit::default(),
         }
     }
@@ -274,7 +275,9 @@ impl Connection {
     async fn wait(&mut self, reads: bool) -> Result<(), Ending> {
         let timers = self.timed.values().copied().chain(self.cx.outbound.wake_at());
         let check_at = self.waiting_publish.as_ref().map(|_| self.cx.now + ROOM_CHECK_INTERVAL);
-        let wake_at = timers.chain(check_at).fold(self.cx.health.next_check(), Instant::min);
+        let retry_at = self.input.is_waiting().then(|| self.cx.now + UPLOAD_RETRY_INTERVAL);
+        let wake_at =
+            timers.chain(check_at).chain(retry_at).fold(self.cx.health.next_check(), Instant::min);
         let socket = &mut self.socket;
         let cx = &mut self.cx;
         let is_flooded = self.flood.is_paused();
@@ -349,6 +352,7 @@ impl Connection {
     fn may_read(&self) -> bool {
         self.cx.backlog_bytes < BACKLOG_BYTES_MAX
             && !self.lacks_input_memory()
+            && !self.input.is_waiting()
             && self.has_room_for_replies()
             && self.full.is_empty()
             && self.waiting_publish.is_none()
