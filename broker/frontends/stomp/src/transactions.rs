@@ -20,12 +20,14 @@ const OPEN_MAX: usize = 1_024;
 pub(super) struct Transactions {
     open: BTreeMap<String, Vec<Frame>>,
     memory: TransactionMemory,
+    /// Ending the connection now would apply a commit in part.
+    is_committing: bool,
 }
 
 impl Transactions {
     pub fn new(connection: &Connection) -> Transactions {
         let memory = TransactionMemory::new(&connection.client.service.metrics);
-        Transactions { open: BTreeMap::new(), memory }
+        Transactions { open: BTreeMap::new(), memory, is_committing: false }
     }
 
     pub fn begin(&mut self, frame: &Frame) -> Result<(), Exception> {
@@ -60,6 +62,9 @@ impl Transactions {
 
     /// Fails if the open transactions must give up their memory.
     pub fn check(&self, connection: &Connection) -> Result<(), Exception> {
+        if self.is_committing {
+            return Ok(());
+        }
         connection.client.admission.open_transaction(&self.memory).map_err(refused)
     }
 
@@ -72,6 +77,7 @@ impl Transactions {
 impl Session {
     /// Checks all frames before the first takes effect.
     pub async fn commit(&mut self, commit: &Frame) -> Result<(), Stop> {
+        self.transactions.is_committing = true;
         let (mut publishes, mut settles) = (Vec::new(), Vec::new());
         for frame in self.transactions.end(commit)? {
             if frame.command == Command::Send {
@@ -96,6 +102,7 @@ impl Session {
         for frame in settles {
             self.receipts.wait_for(self.subscriptions.settle(&frame, needs_commit)?);
         }
+        self.transactions.is_committing = false;
         Ok(())
     }
 }

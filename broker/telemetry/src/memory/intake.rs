@@ -27,6 +27,9 @@ const PUBLISHES_PERCENT_MIN: u64 = 20;
 /// The reserve is a quarter of the limit, up to this size.
 const RESERVE_BYTES_MAX: u64 = 64 * MIB;
 
+/// The largest message, and the read buffers that wait beside it.
+const LAST_UPLOAD_BYTES: u64 = 18 * MIB;
+
 /// Whether more of a message of `bytes` may be read now.
 #[inline]
 #[must_use]
@@ -45,9 +48,15 @@ pub fn has_room_for_message(metrics: &Metrics, bytes: u64) -> bool {
 }
 
 /// Whether publishes have left no more than the reserve, so that large messages wait.
-#[must_use]
-pub fn is_at_reserve(metrics: &Metrics) -> bool {
+pub(super) fn is_at_reserve(metrics: &Metrics) -> bool {
     is_at_reserve_with(metrics, 0)
+}
+
+/// Whether only one more of the largest messages fits before the reserve. Large uploads then take
+/// turns, because together they would use up that room and none would finish.
+#[must_use]
+pub fn is_near_reserve(metrics: &Metrics) -> bool {
+    is_at_reserve_with(metrics, LAST_UPLOAD_BYTES)
 }
 
 /// Like [`is_at_reserve`], if `uncounted` bytes are in use besides.

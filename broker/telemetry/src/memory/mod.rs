@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub use copies::{COPY_RETRY_INTERVAL, Copies, CopyCharge};
 pub use intake::{
     LARGE_MESSAGE_BYTES, SENT_PUBLISH_WEIGHT, SMALL_MESSAGE_BYTES_MAX, has_room_for_message,
-    is_at_reserve,
+    is_near_reserve,
 };
 pub use monitor::{Sources, watch};
 pub use permits::{PermitWaiter, PlaceInLine};

@@ -59,12 +59,14 @@ impl TransactionMemory {
     }
 
     /// Releases `bytes`, because one of several transactions that are counted together has ended.
+    /// The others need not end, unless they are chosen again.
     pub fn release(&mut self, bytes: u64) {
         let left = self.bytes() - bytes;
         self.charge.set(left);
         self.listed.take_if(|_| left <= SMALL_MESSAGE_BYTES_MAX);
         if let Some(listed) = &self.listed {
             listed.bytes.set(left);
+            listed.must_end.store(false, Ordering::Relaxed);
         }
     }
 

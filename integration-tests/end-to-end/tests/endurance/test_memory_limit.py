@@ -233,6 +233,16 @@ class OneBroker(unittest.TestCase):
             eventually("all are confirmed", lambda: all(it.is_published() for it in sent))
         eventually("the alarm is off", lambda: not self.metric("memory_above_limit"))
 
+    def test_large_uploads_finish_beside_publishes_for_a_full_queue(self):
+        self.declare("scans", **{"x-max-length": 1, "x-overflow": "reject-publish"})
+        self.app.queue_bind("scans", "amq.topic", "scans")
+        for _ in range(17):
+            self.camera().publish("scans", bytes(4 * MIB), qos=1)
+        eventually("they wait", lambda: self.metric("publish_bytes_in_flight") > 64 * MIB)
+        channels, body = [self.channel() for _ in range(6)], bytes(LARGEST)
+        queue = self.declare("results")
+        self.together(6, lambda it: channels[it].basic_publish("", queue, body), [queue])
+
     def test_an_idle_transaction_gives_way_to_a_smaller_one(self):
         self.declare("orders")
         idle = self.enterContext(closing(StompClient(self.url("stomp", 0), LOGIN)))

@@ -91,6 +91,10 @@ impl Context {
         &self.config.limits
     }
 
+    pub fn consumes(&self) -> bool {
+        self.inbox.subscriptions.load(Ordering::Relaxed) > 0
+    }
+
     pub fn has_waiting_body(&self) -> bool {
         Arc::strong_count(&self.waiting_bodies) > 1
     }

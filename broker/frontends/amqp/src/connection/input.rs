@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bellwether_amqp::body_channel;
-use bellwether_telemetry::memory::{MemoryCharge, Pool, SMALL_MESSAGE_BYTES_MAX, is_at_reserve};
+use bellwether_telemetry::memory::{MemoryCharge, Pool, SMALL_MESSAGE_BYTES_MAX, is_near_reserve};
 use bellwether_telemetry::metrics::Metrics;
 use bytes::BytesMut;
 
@@ -45,9 +45,10 @@ impl Connection {
         cx.backlog_bytes > 0 && self.is_memory_short() && !cx.has_partial_body()
     }
 
+    /// A consumer is read for longer, because its acks may be what the waiting publishes need.
     fn is_memory_short(&self) -> bool {
         let metrics = &self.cx.client.service.metrics;
-        metrics.memory.is_full(Pool::Connections) || is_at_reserve(metrics)
+        metrics.memory.is_full(Pool::Connections) || is_near_reserve(metrics) && !self.cx.consumes()
     }
 
     pub(super) fn account_input(&mut self) {

@@ -18,7 +18,7 @@ use bellwether_protocol::pace::is_slow;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::{MIB, MemoryCharge, Pool, has_room_for_message};
+use super::{LARGE_MESSAGE_BYTES, MIB, MemoryCharge, Pool, has_room_for_message, is_near_reserve};
 use crate::metrics::Metrics;
 
 /// How often an upload that waits asks again.
@@ -225,8 +225,9 @@ impl Upload {
         }
         let metrics = Arc::clone(&self.uploader.metrics);
         let pool = metrics.memory.limit_of(Pool::Frames).unwrap_or(u64::MAX);
+        let needs_turn = size > LARGE_MESSAGE_BYTES && is_near_reserve(&metrics);
         let ledger = &mut *metrics.memory.uploads.ledger();
-        if self.fits(ledger, (bytes, size), pool) {
+        if !needs_turn && self.fits(ledger, (bytes, size), pool) {
             ledger.remove(&self.host, 0, self.overdrawn);
             ledger.add(&self.host, more + self.overdrawn, 0);
             self.overdrawn = 0;

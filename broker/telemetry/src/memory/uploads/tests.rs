@@ -114,3 +114,19 @@ fn many_virtual_hosts_cannot_all_overdraw() {
     }
     assert_eq!(all.iter().filter(|one| one.is_overdrawn()).count() as u64, TURNS_MIN);
 }
+
+#[test]
+fn uploads_beside_waiting_publishes_take_turns_and_all_finish() {
+    let metrics = Arc::<Metrics>::default();
+    metrics.memory.set_limits(PoolLimits::split(128 * MIB, MIB, MIB));
+    metrics.publish_bytes_in_flight.set(68 * MIB);
+    let mut uploads = Vec::from_iter((0..8).map(|_| Uploader::new(&metrics).begin()));
+    while !uploads.is_empty() {
+        let mut has_grown = false;
+        uploads.retain_mut(|one| {
+            has_grown |= one.grow(one.bytes() + MIB / 4, 16 * MIB);
+            one.bytes() < 16 * MIB
+        });
+        assert!(has_grown, "{} uploads wait for each other", uploads.len());
+    }
+}
