@@ -188,7 +188,15 @@ impl Upload {
     /// Whether the broker's unanswered publishes keep an upload of `size` waiting.
     #[must_use]
     pub fn waits_for_publishes(&self, size: u64) -> bool {
+        self.lacks_room(size) || self.needs_turn(size)
+    }
+
+    fn lacks_room(&self, size: u64) -> bool {
         self.holds_messages && !has_room_for_message(&self.uploader.metrics, size)
+    }
+
+    fn needs_turn(&self, size: u64) -> bool {
+        self.holds_messages && size > LARGE_MESSAGE_BYTES && is_near_reserve(&self.uploader.metrics)
     }
 
     /// Holds `bytes` in all, if the broker has room for the message, and they fit or the connection
@@ -220,12 +228,12 @@ impl Upload {
         }
         let lane = self.measure(bytes);
         // It keeps its turn, or else every upload that waits could add to the overdraft.
-        if growth != Growth::Always && self.waits_for_publishes(size) {
+        if growth != Growth::Always && self.lacks_room(size) {
             return false;
         }
         let metrics = Arc::clone(&self.uploader.metrics);
         let pool = metrics.memory.limit_of(Pool::Frames).unwrap_or(u64::MAX);
-        let needs_turn = size > LARGE_MESSAGE_BYTES && is_near_reserve(&metrics);
+        let needs_turn = self.needs_turn(size);
         let ledger = &mut *metrics.memory.uploads.ledger();
         if !needs_turn && self.fits(ledger, (bytes, size), pool) {
             ledger.remove(&self.host, 0, self.overdrawn);
