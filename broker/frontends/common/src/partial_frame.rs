@@ -6,9 +6,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::BrokerConfig;
 use bellwether_protocol::pace::Pace;
-use bellwether_telemetry::memory::{
-    Pool, SMALL_MESSAGE_BYTES_MAX, Upload, Uploader, has_room_for_message,
-};
+use bellwether_telemetry::memory::{Pool, SMALL_MESSAGE_BYTES_MAX, Upload, Uploader};
 use bellwether_telemetry::metrics::Metrics;
 
 /// Input beyond this size belongs to the pool for large frames. While memory is short, so does all
@@ -52,8 +50,7 @@ impl PartialFrame {
 
     /// Whether the read buffers or the unanswered publishes have used up their memory.
     pub fn is_memory_short(&self) -> bool {
-        self.metrics.memory.is_full(Pool::Connections)
-            || !has_room_for_message(&self.metrics, LARGE_BYTES)
+        self.metrics.memory.is_full(Pool::Connections) || !self.uploader.has_room_for(LARGE_BYTES)
     }
 
     /// Records the size of the unparsed input. Returns whether there is memory to read more.

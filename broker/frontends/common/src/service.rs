@@ -43,6 +43,9 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker that is stopping waits for its connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// For how long fanouts that advance as memory allows can prolong the waits of a broker that stops.
+const PACED_FANOUTS_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// A broker with blocked publishers stops once they have been idle for 0.3 s, or after 5 s.
 const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const STORE_IDLE_CHECKS: u32 = 3;
@@ -236,17 +239,32 @@ impl Service {
         self.relay.begin_shutdown();
         self.shutdown.cancel();
         self.connections.close();
-        if tokio::time::timeout(CLOSE_TIMEOUT, self.connections.wait()).await.is_err() {
-            info!(
+        tokio::select! {
+            biased;
+            () = self.connections.wait() => {}
+            () = self.wait_past_fanouts(CLOSE_TIMEOUT) => info!(
                 connections = self.connections.len(),
                 "some client connections did not close in time"
-            );
+            ),
         }
         let (task, stop) = &self.event_publisher;
         stop.cancel();
         task.close();
         task.wait().await;
         self.closed.cancel();
+    }
+
+    /// Waits for `timeout`, and again while copies wait for memory. Giving up on their publishes
+    /// would leave a message in only some of its queues.
+    pub async fn wait_past_fanouts(&self, timeout: Duration) {
+        let (copies, started) = (&self.metrics.memory.copies, tokio::time::Instant::now());
+        loop {
+            let waits = copies.waits();
+            tokio::time::sleep(timeout).await;
+            if copies.waits() == waits || started.elapsed() > PACED_FANOUTS_TIMEOUT {
+                return;
+            }
+        }
     }
 
     /// Whether the broker is closing all connections because it stops.

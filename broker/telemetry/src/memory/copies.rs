@@ -27,6 +27,15 @@ pub struct CopyTotals {
     pub(super) large: Gauge,
     /// The copies from the shared budget.
     shared: Gauge,
+    waits: Gauge,
+}
+
+impl CopyTotals {
+    /// How often a copy has been made to wait.
+    #[must_use]
+    pub fn waits(&self) -> u64 {
+        self.waits.get()
+    }
 }
 
 /// The copies of one publish.
@@ -67,6 +76,7 @@ impl Copies {
         let is_own = own == 0 || own + bytes <= copies.publish_bytes;
         let fits = if is_own { copies.fits_own(bytes) } else { copies.fits_shared_budget(bytes) };
         if !fits {
+            copies.metrics.memory.copies.waits.add(1);
             return None;
         }
         let charged = Charged { of: Arc::clone(copies), bytes, is_own };
@@ -141,7 +151,7 @@ mod tests {
         assert_eq!(take_all(&metrics, 1024, 1_000).len(), 1_000, "small copies have room");
         drop(first);
         assert_eq!(take_all(&metrics, MIB, 100).len(), 1 + 7);
-        let CopyTotals { own, large, shared } = &metrics.memory.copies;
+        let CopyTotals { own, large, shared, .. } = &metrics.memory.copies;
         assert_eq!([own, large, shared].map(Gauge::get), [0; 3]);
     }
 

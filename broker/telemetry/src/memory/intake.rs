@@ -2,8 +2,8 @@
 //! is checked as the bytes arrive.
 //!
 //! Publishes that wait for a full or leaderless queue may take all memory but a *reserve*, which is
-//! left to smaller messages. The reserve is no larger than the default cache, which yields to it.
-//! Stopping messages sooner could block the very worker that would drain the full queue.
+//! left to smaller messages, and to those that may come from a worker that drains the full queue.
+//! The reserve is no larger than the default cache, which yields to it.
 
 use super::{KIB, MIB, Pool};
 use crate::metrics::Metrics;
@@ -32,8 +32,7 @@ const LAST_UPLOAD_BYTES: u64 = 18 * MIB;
 
 /// Whether more of a message of `bytes` may be read now.
 #[inline]
-#[must_use]
-pub fn has_room_for_message(metrics: &Metrics, bytes: u64) -> bool {
+pub(super) fn has_room_for_message(metrics: &Metrics, bytes: u64, may_use_reserve: bool) -> bool {
     if bytes <= SMALL_MESSAGE_BYTES_MAX {
         return true;
     }
@@ -42,9 +41,10 @@ pub fn has_room_for_message(metrics: &Metrics, bytes: u64) -> bool {
     // Each size waits for its own kind, so that a stream of smaller ones cannot keep it out.
     if bytes <= LARGE_MESSAGE_BYTES {
         return publishes + (SENT_PUBLISH_WEIGHT - 1) * copies.own.get() < limit
-            && !leaves_less_than(metrics, reserve(limit) / 4 * 3);
+            && (may_use_reserve || !leaves_less_than(metrics, reserve(limit) / 4 * 3));
     }
-    copies.large.get() < limit / 100 * SENT_COPIES_PERCENT && !is_at_reserve(metrics)
+    copies.large.get() < limit / 100 * SENT_COPIES_PERCENT
+        && if may_use_reserve { publishes < limit } else { !is_at_reserve(metrics) }
 }
 
 /// Whether publishes have left no more than the reserve, so that large messages wait.
@@ -108,7 +108,7 @@ mod tests {
     }
 
     fn admitted(metrics: &Metrics) -> [bool; 3] {
-        [KIB, 100 * KIB, 16 * MIB].map(|bytes| has_room_for_message(metrics, bytes))
+        [KIB, 100 * KIB, 16 * MIB].map(|bytes| has_room_for_message(metrics, bytes, false))
     }
 
     #[test]

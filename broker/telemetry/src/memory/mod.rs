@@ -5,6 +5,7 @@
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]
 mod allocator;
 mod copies;
+mod full_queues;
 mod intake;
 mod key_tables;
 mod monitor;
@@ -20,9 +21,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use copies::{COPY_RETRY_INTERVAL, Copies, CopyCharge};
+pub use full_queues::SpaceWait;
 pub use intake::{
-    LARGE_MESSAGE_BYTES, SENT_PUBLISH_WEIGHT, SMALL_MESSAGE_BYTES_MAX, has_room_for_message,
-    is_near_reserve,
+    LARGE_MESSAGE_BYTES, SENT_PUBLISH_WEIGHT, SMALL_MESSAGE_BYTES_MAX, is_near_reserve,
 };
 pub use monitor::{Sources, watch};
 pub use permits::{PermitWaiter, PlaceInLine};
@@ -168,7 +169,8 @@ pub struct Memory {
     pub answers_read: Notify,
     pub permits: permits::Permits,
     pub uploads: uploads::Uploads,
-    copies: copies::CopyTotals,
+    pub copies: copies::CopyTotals,
+    pub full_queues: full_queues::FullQueues,
     transactions: transactions::OpenTransactions,
     pub overdraft: overdraft::Overdraft,
     pub clients: stalled::StalledClients,

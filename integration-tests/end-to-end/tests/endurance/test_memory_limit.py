@@ -213,7 +213,7 @@ class OneBroker(unittest.TestCase):
         self.addCleanup(client.disconnect)
         return client
 
-    def test_publishes_for_a_full_queue_raise_the_alarm_and_let_small_ones_drain_it(self):
+    def test_publishes_for_a_full_queue_raise_the_alarm_and_let_a_worker_drain_it(self):
         self.declare("scans", **{"x-max-length": 1, "x-overflow": "reject-publish"})
         self.app.queue_bind("scans", "amq.topic", "scans")
         self.declare("results")
@@ -228,7 +228,7 @@ class OneBroker(unittest.TestCase):
             scans = worker.consume("scans", inactivity_timeout=TIMEOUT_SECONDS)
             for method, _, scan in islice(scans, len(sent)):
                 self.assertTrue(scan == body)
-                worker.basic_publish("", "results", b"small")
+                worker.basic_publish("", "results", bytes(MIB))
                 worker.basic_ack(method.delivery_tag)
             eventually("all are confirmed", lambda: all(it.is_published() for it in sent))
         eventually("the alarm is off", lambda: not self.metric("memory_above_limit"))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_amqp::{Exception, ReplyCode};
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::pace::Pace;
 use bellwether_telemetry::memory::Upload;
 
@@ -73,7 +74,12 @@ impl PartialBody {
         &self.received
     }
 
-    pub fn add(&mut self, frame: &[u8], cx: &Context) -> Result<Added, Exception> {
+    pub fn add(
+        &mut self,
+        frame: &[u8],
+        queues: &[QueueId],
+        cx: &Context,
+    ) -> Result<Added, Exception> {
         let total = self.received.len() + frame.len();
         if total > self.size {
             let text = format!(
@@ -87,7 +93,7 @@ impl PartialBody {
             self.received.extend_from_slice(frame);
             return Ok(Added::Complete);
         }
-        if !self.reserve(frame.len(), cx) {
+        if !self.reserve(frame.len(), queues, cx) {
             return Ok(Added::NoMemory);
         }
         if self.upload.is_far_beyond_pool(INTERLEAVE_FACTOR) || self.has_overdrawn_too_long(cx) {
@@ -98,7 +104,8 @@ impl PartialBody {
     }
 
     /// Takes the memory for `bytes` of the next frame. Returns `false` if they must wait for it.
-    pub fn reserve(&mut self, bytes: usize, cx: &Context) -> bool {
+    pub fn reserve(&mut self, bytes: usize, queues: &[QueueId], cx: &Context) -> bool {
+        cx.note_targets(queues);
         // What a closing connection has received is in memory already, and cannot be sent again.
         self.upload.holds_messages = cx.delivers;
         let total = self.size.min(self.received.len() + bytes);

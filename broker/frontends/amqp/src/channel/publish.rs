@@ -13,7 +13,7 @@ use bellwether_cluster::stats::{Risk, TARGETS_MAX};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::RoutingKey;
 use bellwether_protocol::sent_key;
-use bellwether_telemetry::memory::{SPARE_ENTRIES_MAX, has_room_for_message};
+use bellwether_telemetry::memory::SPARE_ENTRIES_MAX;
 use bytes::Bytes;
 
 use super::partial_body::{Added, MemoryWait, PartialBody};
@@ -287,7 +287,8 @@ impl Channel {
         let earlier_wait = self.incoming.memory_wait.take();
         // A begun body may be behind this one, and a closing connection has received both.
         let may_wait = cx.delivers && !cx.has_partial_body();
-        if may_wait && !has_room_for_message(&cx.client.service.metrics, body_size) {
+        cx.note_targets(&route.queues);
+        if may_wait && !cx.uploader.has_room_for(body_size) {
             self.incoming.memory_wait = Some(MemoryWait::after(earlier_wait.as_ref(), cx));
             self.incoming.expected = Expected::Header(address);
             self.retry_after(Frame::Header { channel: 0, payload }, cx, check_memory_later());
@@ -340,7 +341,7 @@ impl Channel {
         payload: Bytes,
         cx: &mut Context,
     ) -> Result<(), Exception> {
-        match partial.1.add(&payload, cx)? {
+        match partial.1.add(&payload, partial.0.queues(), cx)? {
             Added::Complete => {
                 let (publish, body) = *partial;
                 return self.accept(publish, body.bytes(), cx);
@@ -368,7 +369,7 @@ impl Channel {
             other => other,
         };
         let Expected::More(partial) = expected else { return None };
-        Some(partial.1.reserve(bytes, cx))
+        Some(partial.1.reserve(bytes, partial.0.queues(), cx))
     }
 
     /// Fails if an incomplete body may not go on.

@@ -79,7 +79,7 @@ impl Connection {
         let client = self.cx.client.clone();
         let give_up = async {
             closing.cancelled().await;
-            tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
+            client.service.wait_past_fanouts(SHUTDOWN_TIMEOUT).await;
         };
         tokio::select! {
             _ = futures::future::join(self.finish_work(), releases.count()) => {}

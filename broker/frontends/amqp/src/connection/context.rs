@@ -91,6 +91,13 @@ impl Context {
         &self.config.limits
     }
 
+    /// Tells the uploader whether the message that is being received goes to a full queue.
+    #[inline]
+    pub fn note_targets(&self, queues: &[QueueId]) {
+        let full = &self.client.service.metrics.memory.full_queues;
+        self.uploader.set_for_full_queue(full.includes_any(queues));
+    }
+
     pub fn consumes(&self) -> bool {
         self.inbox.subscriptions.load(Ordering::Relaxed) > 0
     }

@@ -299,10 +299,11 @@ impl Connection {
 
     /// Completes when a closed connection has waited long enough for its publishes.
     pub(super) fn give_up_on_publishes(&self) -> impl Future<Output = ()> + use<> {
-        let closing = self.client.service.closing();
+        let service = Arc::clone(&self.client.service);
+        let closing = service.closing();
         async move {
             closing.run_until_cancelled(tokio::time::sleep(RETRY_TIMEOUT)).await;
-            tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
+            service.wait_past_fanouts(SHUTDOWN_TIMEOUT).await;
         }
     }
 

@@ -201,6 +201,8 @@ impl Connection {
     /// Makes the publishes with a tag wait while a queue is full or has stopped, or ends that wait.
     pub fn hold_refused_publishes(&mut self, holds: bool) {
         self.publishing.holder = holds.then(|| Arc::new(Holder::AtAnyRefusal));
+        // Their queues are known only once they have been read.
+        self.buffers.large.uploader().set_for_full_queue(holds);
     }
 
     /// Like [`Connection::publish`]. The caller has checked the permissions for `address`.

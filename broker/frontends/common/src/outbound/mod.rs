@@ -32,7 +32,7 @@ use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{Dispatch, LeaderTerm, Leadership};
 use bellwether_shard::retry_floors::Generation;
-use bellwether_telemetry::memory::{COPY_RETRY_INTERVAL, Copies, CopyCharge};
+use bellwether_telemetry::memory::{COPY_RETRY_INTERVAL, Copies, CopyCharge, SpaceWait};
 use bellwether_telemetry::metrics::Metrics;
 use bellwether_telemetry::traces::{Parent, Traces};
 use dead_letters::DEAD_LETTER_TOKENS;
@@ -133,7 +133,7 @@ pub struct Outbound {
     finished: Vec<Finished>,
     bytes: u64,
     /// Queues that refuse publishes for lack of disk space or memory.
-    out_of_space: FxHashSet<QueueId>,
+    out_of_space: FxHashMap<QueueId, Option<SpaceWait>>,
     dead_letters: Option<Box<Outbound>>,
     /// Set on a link's connection: why a queue last had no space.
     link_refusal: Option<String>,
@@ -161,7 +161,7 @@ impl Outbound {
             pending: FxHashMap::default(),
             finished: Vec::new(),
             bytes: 0,
-            out_of_space: FxHashSet::default(),
+            out_of_space: FxHashMap::default(),
             dead_letters: None,
             link_refusal: None,
             link_source: None,
@@ -474,7 +474,7 @@ impl Outbound {
             let is_capped =
                 error.code == ErrorCode::LimitReached && !QueueKind::of(queue).is_reply();
             if is_capped || matches!(error.code, ErrorCode::DiskFull | ErrorCode::QueueFull) {
-                self.out_of_space.insert(queue);
+                self.wait_for_space(queue);
             }
         } else if matches!(error.code, ErrorCode::QueueFull | ErrorCode::LimitReached)
             && lane.batch_of(token).is_some_and(|batch| batch.is_held(error.code))
@@ -484,7 +484,7 @@ impl Outbound {
             self.refuse_unheld(now, queue, &error, leaders);
             self.capped = (error.code == ErrorCode::LimitReached).then_some(queue);
             // Commands may then pass the held messages, because acks are what frees the space.
-            self.out_of_space.insert(queue);
+            self.wait_for_space(queue);
         } else if let Some((batch, abandoned)) = lane.refused(token) {
             self.forget(abandoned);
             if error.code == ErrorCode::QueueFull {
@@ -492,6 +492,11 @@ impl Outbound {
             }
             self.answer(queue, &batch, Some(error));
         }
+    }
+
+    fn wait_for_space(&mut self, queue: QueueId) {
+        let begin = || self.metrics.as_ref().map(|metrics| SpaceWait::begin(metrics, queue));
+        self.out_of_space.entry(queue).or_insert_with(begin);
     }
 
     fn forget(&mut self, tokens: impl IntoIterator<Item = u64>) {
@@ -565,7 +570,7 @@ impl Outbound {
 
     /// Whether batches wait because `queue` has no space for them.
     pub fn lacks_space_in(&self, queue: QueueId) -> bool {
-        self.out_of_space.contains(&queue)
+        self.out_of_space.contains_key(&queue)
     }
 
     /// When the next retry is due.

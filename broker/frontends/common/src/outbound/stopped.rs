@@ -15,7 +15,7 @@ impl Outbound {
         // A link's messages wait, as they do for a full queue, so that they keep their order (G19).
         if let Some(why) = &mut self.link_refusal {
             *why = error.message;
-            self.out_of_space.insert(queue);
+            self.wait_for_space(queue);
             return self.send_lane(now, queue, None, leaders);
         }
         let Some(lane) = self.lanes.get_mut(&queue) else { return };

@@ -3,13 +3,14 @@
 //!
 //! Uploads that have filled the pool would wait for each other. So a connection can take a *turn*,
 //! with which it overdraws the pool. Each virtual host has one turn for slow uploads and one for
-//! fast ones, so that a fast upload does not wait until a slow one has ended.
+//! fast ones, so that a fast upload does not wait until a slow one has ended. A third turn is for
+//! uploads that may use the reserve, because the holders of the others may have to wait there.
 //!
 //! *Invariant:* a reservation leaves half of what its virtual host then holds for other virtual
 //! hosts, unless it is the host's only one, and an eighth of its upload's size for smaller uploads.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use bellwether_protocol::pace::is_slow;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::{LARGE_MESSAGE_BYTES, MIB, MemoryCharge, Pool, has_room_for_message, is_near_reserve};
+use super::intake::has_room_for_message;
+use super::{LARGE_MESSAGE_BYTES, MIB, MemoryCharge, Pool, is_near_reserve};
 use crate::metrics::Metrics;
 
 /// How often an upload that waits asks again.
@@ -47,7 +49,7 @@ struct Ledger {
     reserved: u64,
     overdrawn: u64,
     /// The turns that are taken, by [`Lane`].
-    turns: [u64; 2],
+    turns: [u64; 3],
     /// The virtual hosts that have an upload. `None` stands for clients that have not logged in.
     hosts: HashMap<Option<VirtualHost>, HostUploads>,
 }
@@ -57,13 +59,14 @@ struct HostUploads {
     reserved: u64,
     overdrawn: u64,
     /// The connection that has the turn, by [`Lane`].
-    turns: [Option<u64>; 2],
+    turns: [Option<u64>; 3],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lane {
     Fast,
     Slow,
+    Reserve,
 }
 
 /// A connection, as the source of uploads.
@@ -79,6 +82,7 @@ pub struct Uploader {
 struct Shared {
     host: OnceLock<VirtualHost>,
     tunneled_bytes: AtomicU64,
+    is_for_full_queue: AtomicBool,
 }
 
 /// The memory of one upload, which is released on drop.
@@ -91,7 +95,7 @@ pub struct Upload {
     overdrawn: u64,
     turn: Option<Lane>,
     is_waiting: bool,
-    /// Whether it waits for [`has_room_for_message`]. Only a frame without messages need not.
+    /// Whether it waits for [`Uploader::has_room_for`]. Only a frame without messages need not.
     pub holds_messages: bool,
     /// For how long the broker has been ready to read it, until `measured_at`.
     read_time: Duration,
@@ -128,6 +132,26 @@ impl Uploader {
     /// Makes the next uploads of this uploader and its clones count for `host`.
     pub fn set_host(&self, host: &VirtualHost) {
         self.shared.host.get_or_init(|| host.clone());
+    }
+
+    /// Says whether what the connection is receiving may join the publishes that wait for a full
+    /// queue. If not, it may be what drains that queue.
+    #[inline]
+    pub fn set_for_full_queue(&self, is_for_full_queue: bool) {
+        self.shared.is_for_full_queue.store(is_for_full_queue, Ordering::Relaxed);
+    }
+
+    /// Whether more of a message of `bytes` may be read now.
+    #[inline]
+    #[must_use]
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        has_room_for_message(&self.metrics, bytes, self.may_use_reserve())
+    }
+
+    #[inline]
+    fn may_use_reserve(&self) -> bool {
+        !self.metrics.memory.full_queues.is_empty()
+            && !self.shared.is_for_full_queue.load(Ordering::Relaxed)
     }
 
     /// Counts bytes that a WebSocket has received. The protocol above it sees only whole messages.
@@ -192,7 +216,7 @@ impl Upload {
     }
 
     fn lacks_room(&self, size: u64) -> bool {
-        self.holds_messages && !has_room_for_message(&self.uploader.metrics, size)
+        self.holds_messages && !self.uploader.has_room_for(size)
     }
 
     fn needs_turn(&self, size: u64) -> bool {
@@ -257,6 +281,9 @@ impl Upload {
             self.read_time += now.saturating_duration_since(self.measured_at);
         }
         self.measured_at = now;
+        if self.uploader.may_use_reserve() && is_near_reserve(&self.uploader.metrics) {
+            return Lane::Reserve;
+        }
         if is_slow(bytes, self.read_time) { Lane::Slow } else { Lane::Fast }
     }
 

@@ -1,6 +1,8 @@
 //! Tests of how uploads share their pool.
 
-use super::super::{MEMORY_LIMIT_MIN, PoolLimits};
+use bellwether_protocol::ids::QueueId;
+
+use super::super::{MEMORY_LIMIT_MIN, PoolLimits, SpaceWait};
 use super::*;
 
 const LARGEST: u64 = 16 * MIB + 65_536;
@@ -129,4 +131,19 @@ fn uploads_beside_waiting_publishes_take_turns_and_all_finish() {
         });
         assert!(has_grown, "{} uploads wait for each other", uploads.len());
     }
+}
+
+#[test]
+fn a_worker_passes_the_uploads_that_wait_at_the_reserve_for_its_full_queue() {
+    let metrics = Arc::<Metrics>::default();
+    metrics.memory.set_limits(PoolLimits::split(128 * MIB, MIB, MIB));
+    metrics.publish_bytes_in_flight.set(90 * MIB);
+    let full = SpaceWait::begin(&metrics, QueueId(uuid::Uuid::from_u128(1)));
+    let (camera, worker) = (Uploader::new(&metrics), Uploader::new(&metrics));
+    camera.set_for_full_queue(true);
+    let (mut picture, mut result) = (camera.begin(), worker.begin());
+    assert!(picture.grow(7 * MIB, 16 * MIB) && !picture.grow(8 * MIB, 16 * MIB));
+    assert!(result.grow(8 * MIB, 16 * MIB) && result.grow(16 * MIB, 16 * MIB));
+    drop(full);
+    assert!(!worker.has_room_for(16 * MIB), "no worker can end a wait for a leader");
 }
