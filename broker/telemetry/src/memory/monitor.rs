@@ -162,7 +162,8 @@ impl Sources {
             warn!(
                 held = memory.total(),
                 limit,
-                "unconfirmed publishes fill the memory limit: large messages wait; look for a queue that is full or has no leader"
+                "unconfirmed publishes fill the memory limit: large messages wait; look for a \
+                 queue that is full or has no leader"
             );
         } else {
             info!(

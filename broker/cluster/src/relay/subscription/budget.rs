@@ -71,8 +71,8 @@ impl InboxBudget {
         self.has_output.store(true, Ordering::Release);
     }
 
-    /// Keeps further messages in their queues until the connection has written a large one. A client
-    /// that then reads nothing has no inbox to return, which not every queue could take back.
+    /// Keeps further messages in their queues until the connection has written a large one. Not
+    /// every queue could take them back if the client then read nothing.
     pub(super) fn write_large(&self) {
         if self.has_output.load(Ordering::Acquire) {
             self.is_writing_large.store(true, Ordering::Release);
