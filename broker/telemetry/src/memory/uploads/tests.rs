@@ -73,7 +73,7 @@ fn one_fast_upload_of_a_virtual_host_goes_on_without_room() {
     assert!(second.grow(LARGEST, LARGEST));
     drop(second);
     assert!(!metrics.memory.uploads.is_overdrawn());
-    assert_eq!(metrics.memory.uploads.ledger().turns, [0, 0]);
+    assert_eq!(metrics.memory.uploads.ledger().turns, [0, 0, 0]);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn an_upload_gives_up_its_turn_when_it_is_paused_or_fits_again() {
     drop(full);
     assert!(next.grow(2 * MIB, LARGEST) && paused.grow(2 * MIB, LARGEST));
     assert!(!metrics.memory.uploads.is_overdrawn());
-    assert_eq!(metrics.memory.uploads.ledger().turns, [0, 0]);
+    assert_eq!(metrics.memory.uploads.ledger().turns, [0, 0, 0]);
 }
 
 #[test]
