@@ -90,8 +90,11 @@ class Session:
             redirects += 1
 
     def _connection(self, address: str) -> Any:
+        # The client sends heartbeats only while it waits, and a broker closes a silent connection.
+        cached = self._connections.get(address)
+        if cached and time.monotonic() - cached.said > cached.heartbeat_ms / 1000:
+            self._connections.pop(address).socket.close()
         if address not in self._connections:
-            # The client sends heartbeats only while it waits.
             heartbeat_ms = TIMEOUT_SECONDS * 1000
             connection = protocol.Connection(address, heartbeat_ms=heartbeat_ms, **self._options)
             self._connections[address] = connection
