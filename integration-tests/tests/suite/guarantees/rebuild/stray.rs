@@ -1,23 +1,48 @@
 //! A broker that ran on an old copy of ZooKeeper stops nobody else, and outvotes nobody.
 
+use std::fs;
 use std::time::Duration;
 
+use bellwether_client::{Client, ExchangeKind};
 use bellwether_integration_tests::binary;
 
 use super::*;
+
+/// The exchanges of the real history.
+const MARKERS: usize = 4;
 
 impl Scenario {
     /// Stops everything after the others have moved on, and puts the old copy back. Returns the
     /// broker that missed this, and the confirmed messages.
     async fn restore_the_old_copy(&mut self) -> (u32, Vec<u64>) {
         let left_behind = self.leave_the_leader_behind().await;
-        // A new queue's first confirm shows that both brokers have saved their copies.
         self.driver.declare_queue("later", 2, None).await.unwrap();
         self.publish("later", 1).await;
+        self.await_saved_histories([left_behind.0 % 3 + 1, (left_behind.0 + 1) % 3 + 1]).await;
         self.cluster.kill_all().unwrap();
         self.cluster.back_up_zookeeper("newer").await.unwrap();
         self.cluster.restore_zookeeper("older").await.unwrap();
         left_behind
+    }
+
+    /// A broker saves the tree's history, which shows a fork, at the end of a round of reading. So
+    /// the first of two rounds that have found the other broker's writes has saved it.
+    async fn await_saved_histories(&mut self, [one, other]: [u32; 2]) {
+        let turns = [(one, other), (other, one)].repeat(2);
+        assert_eq!(turns.len(), MARKERS);
+        for (number, (writer, reader)) in turns.into_iter().enumerate() {
+            let marker = format!("marker-{number}");
+            let client = Client::connect([self.cluster.broker(writer).address()]).await.unwrap();
+            client.declare_exchange(&marker, ExchangeKind::Fanout).await.unwrap();
+            let data = self.cluster.broker(reader).data().to_owned();
+            let saved = eventually("the marker in the other broker's copy", TIMEOUT, async || {
+                let files = ["metadata-0", "metadata-1"].map(|name| fs::read(data.join(name)));
+                let bytes = files.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
+                anyhow::ensure!(memchr::memmem::find(&bytes, marker.as_bytes()).is_some());
+                Ok(())
+            });
+            saved.await.unwrap();
+        }
     }
 
     /// Makes the lone broker lead `QUEUE` in a new epoch, as its operator might.
@@ -118,7 +143,7 @@ async fn rebuild_of_an_empty_zookeeper_does_not_follow_the_stray_broker() {
     let outcome = scenario.cluster.rebuild().await.unwrap();
     assert_eq!(
         (&outcome["used_outdated_tree"], &outcome["exchanges"]),
-        (&json!([stray]), &json!(0))
+        (&json!([stray]), &json!(MARKERS))
     );
     assert_eq!(scenario.drain_through(stray).await, confirmed);
 }
