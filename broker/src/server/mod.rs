@@ -146,8 +146,8 @@ async fn serve(
     // Without a session, the broker has no queues to hand over.
     if session_end.is_none() {
         process.health.raise(HealthIssue::Stopping);
-        frontends.sessions.store_waiting_publishes().await;
         let timeout = process.live.config.borrow().timing.drain_timeout;
+        frontends.sessions.store_waiting_publishes(timeout).await;
         tokio::join!(
             drain(&cluster.shards, timeout),
             frontends.links.close(timeout),

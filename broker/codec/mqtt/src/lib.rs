@@ -15,7 +15,7 @@ mod packet;
 pub mod topic;
 mod varint;
 
-pub use decode::{decode, decode_connect, packet_bytes, publish_qos, version_of};
+pub use decode::{decode, decode_connect, packet_bytes, publish_head, publish_qos, version_of};
 pub use encode::{Accepted, Encoder, OutgoingPublish};
 pub use error::{Error, Reason};
 pub use mqtt_proto::v5::{RetainHandling, SubscriptionOptions};

@@ -1,7 +1,6 @@
 //! What all AMQP, MQTT and STOMP connections share, and when the broker closes them.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -43,9 +42,6 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker that is stopping waits for its connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For how long fanouts that advance as memory allows can prolong the waits of a broker that stops.
-const PACED_FANOUTS_TIMEOUT: Duration = Duration::from_secs(8);
-
 /// A broker with blocked publishers stops once they have been idle for 0.3 s, or after 5 s.
 const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const STORE_IDLE_CHECKS: u32 = 3;
@@ -84,7 +80,8 @@ pub struct Service {
     /// Cancelled once the connections of a stopping broker have closed, or have had their time.
     pub(super) closed: CancellationToken,
     shutdown: CancellationToken,
-    is_about_to_stop: AtomicBool,
+    /// Set once the broker is about to stop: until when its fanouts may go on.
+    stop_deadline: OnceLock<Instant>,
     /// Cancelled while the broker is stopping or isolated.
     closing: Mutex<CancellationToken>,
     /// The brokers that reach the coordinator, but that this broker cannot reach.
@@ -119,7 +116,7 @@ impl Service {
             closed: CancellationToken::new(),
             closing: Mutex::new(shutdown.child_token()),
             shutdown,
-            is_about_to_stop: AtomicBool::new(false),
+            stop_deadline: OnceLock::new(),
             partitioned: ArcSwap::default(),
             connections: TaskTracker::new(),
             event_publisher: Default::default(),
@@ -254,14 +251,15 @@ impl Service {
         self.closed.cancel();
     }
 
-    /// Waits for `timeout`, and again while copies wait for memory. Giving up on their publishes
-    /// would leave a message in only some of its queues.
+    /// Waits for `timeout`, and again while the copies of a stopping broker wait for memory. Giving
+    /// up on their publishes would leave a message in only some of its queues.
     pub async fn wait_past_fanouts(&self, timeout: Duration) {
-        let (copies, started) = (&self.metrics.memory.copies, tokio::time::Instant::now());
+        let copies = &self.metrics.memory.copies;
         loop {
             let waits = copies.waits();
             tokio::time::sleep(timeout).await;
-            if copies.waits() == waits || started.elapsed() > PACED_FANOUTS_TIMEOUT {
+            let has_time = self.stop_deadline.get().is_some_and(|at| Instant::now() < *at);
+            if copies.waits() == waits || !has_time {
                 return;
             }
         }
@@ -279,9 +277,10 @@ impl Service {
     }
 
     /// Lets the publishes that wait at a tenant's limit be stored before the broker stops. Their
-    /// senders have no confirms, and would not send them again.
-    pub async fn store_waiting_publishes(&self) {
-        self.is_about_to_stop.store(true, Ordering::Relaxed);
+    /// senders have no confirms, and would not send them again. From now on, fanouts have
+    /// `drain_timeout` to reach their queues.
+    pub async fn store_waiting_publishes(&self, drain_timeout: Duration) {
+        self.stop_deadline.get_or_init(|| tokio::time::sleep(drain_timeout).deadline());
         let metrics = &self.metrics;
         let has_waiting = || metrics.producers_withheld.get() > 0 || self.holds_at_caps();
         if !has_waiting() {
@@ -305,7 +304,7 @@ impl Service {
 
     #[inline]
     pub(super) fn is_about_to_stop(&self) -> bool {
-        self.is_about_to_stop.load(Ordering::Relaxed)
+        self.stop_deadline.get().is_some()
     }
 
     fn closing_token(&self) -> MutexGuard<'_, CancellationToken> {

@@ -36,7 +36,8 @@ impl FullQueues {
     }
 
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.count.get() == 0
     }
 }

@@ -216,7 +216,7 @@ class OneBroker(unittest.TestCase):
     def test_publishes_for_a_full_queue_raise_the_alarm_and_let_a_worker_drain_it(self):
         self.declare("scans", **{"x-max-length": 1, "x-overflow": "reject-publish"})
         self.app.queue_bind("scans", "amq.topic", "scans")
-        self.declare("results")
+        self.app.queue_bind(self.declare("results"), "amq.topic", "results")
         body, sent = bytes(4 * MIB), []
         with self.within_the_limit():
             for _ in range(40):
@@ -224,11 +224,15 @@ class OneBroker(unittest.TestCase):
             eventually("the alarm is on", lambda: self.metric("memory_above_limit"))
             self.app.basic_publish("", "results", b"small")
             self.assertTrue(self.metric("memory_above_limit"))
-            worker = self.channel()
+            worker, device = self.channel(), self.camera()
             scans = worker.consume("scans", inactivity_timeout=TIMEOUT_SECONDS)
             for method, _, scan in islice(scans, len(sent)):
                 self.assertTrue(scan == body)
                 worker.basic_publish("", "results", bytes(MIB))
+                for size in (20_000, MIB):
+                    result = device.publish("results", bytes(size), qos=1)
+                    result.wait_for_publish(TIMEOUT_SECONDS)
+                    self.assertTrue(result.is_published())
                 worker.basic_ack(method.delivery_tag)
             eventually("all are confirmed", lambda: all(it.is_published() for it in sent))
         eventually("the alarm is off", lambda: not self.metric("memory_above_limit"))
@@ -276,6 +280,28 @@ class OneBroker(unittest.TestCase):
             deliveries = [next(worker) for _ in range(7)]
             self.assertEqual([body[0] for _, _, body in deliveries], list(range(1, 8)))
             self.assertFalse(any(method.redelivered for method, _, _ in deliveries))
+
+
+class StoppingBroker(unittest.TestCase):
+    def test_an_unconfirmed_fanout_reaches_all_its_queues(self):
+        broker = self.enterContext(Server(f"--memory-limit={LIMIT}", admin=LOGIN))
+
+        def connect():
+            url = f"amqp://{':'.join(LOGIN)}@{broker.addresses['amqp']}/?heartbeat=0"
+            return pika.BlockingConnection(pika.URLParameters(url)).channel()
+
+        def count(channel, queue):
+            return channel.queue_declare(queue, durable=True).method.message_count
+
+        app, queues = connect(), [f"shop-{number}" for number in range(QUEUES)]
+        for queue in queues:
+            count(app, queue)
+            app.queue_bind(queue, "amq.fanout")
+        connect().basic_publish("amq.fanout", "", bytes(LARGEST))
+        eventually("the fanout has begun", lambda: any(count(app, it) for it in queues))
+        broker.restart()
+        app = connect()
+        self.assertEqual([count(app, queue) for queue in queues], [1] * QUEUES)
 
 
 class ThreeBrokers(OneBroker):

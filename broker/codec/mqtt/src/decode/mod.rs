@@ -12,7 +12,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use mqtt_proto::PollHeader;
 use mqtt_proto::v5::UserProperty;
 
@@ -20,7 +20,7 @@ pub use self::connect::{decode_connect, version_of};
 pub(crate) use self::publish::forwarded;
 use crate::error::require;
 use crate::fixed_header::{CONNECT, DUP, PACKET_ID_BYTES, PUBACK, PUBLISH, packet_type, qos};
-use crate::{Ack, Error, Packet, Reason, Version, varint};
+use crate::{Ack, Error, Message, Packet, Reason, Version, varint};
 
 /// The limit for every packet but PUBLISH. Parsed lists take many times their encoded size.
 const CONTROL_BYTES_MAX: usize = 128 * 1024;
@@ -67,6 +67,16 @@ pub fn publish_qos(input: &[u8]) -> Option<u8> {
     let first = *input.first()?;
     let is_publish = packet_type(first) == packet_type(PUBLISH);
     is_publish.then_some(qos(first))
+}
+
+/// The message of the PUBLISH that starts `input`, without its payload, once all else has arrived.
+/// [`decode`] reports an invalid packet.
+pub fn publish_head(input: &[u8], version: Version) -> Option<Message> {
+    publish_qos(input)?;
+    let (length, width) = varint::read(&input[1..]).ok()??;
+    let body = &input[1 + width..input.len().min(1 + width + length)];
+    let head = &body[..publish::payload_offset(input[0], body, version).ok()?];
+    Some(publish::decode(input[0], Bytes::copy_from_slice(head), version).ok()?.message)
 }
 
 /// The size of the packet that starts `input`, once that has a valid length.

@@ -37,7 +37,7 @@ pub(super) fn decode(first: u8, mut body: Bytes, version: Version) -> Result<Pub
     Ok(Publish { id: qos_pid.pid().map_or(0, Pid::value), is_dup, alias, message })
 }
 
-fn payload_offset(first: u8, body: &[u8], version: Version) -> Result<usize, Error> {
+pub(super) fn payload_offset(first: u8, body: &[u8], version: Version) -> Result<usize, Error> {
     let topic_bytes = u16::from_be_bytes(*body.first_chunk().ok_or_else(truncated)?);
     let mut offset = size_of::<u16>() + usize::from(topic_bytes);
     if qos(first) > 0 {

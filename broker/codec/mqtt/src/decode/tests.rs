@@ -32,6 +32,9 @@ fn a_publish_is_decoded_once_its_last_byte_has_arrived() {
         let mut part = BytesMut::from(&input[..length]);
         assert_eq!(decode(&mut part, Version::V5, PACKET_BYTES_MAX), Ok(None));
         assert_eq!((part.len(), part.capacity()), (length, length));
+        let topic = publish_head(&part, Version::V5).map(|head| head.topic.to_string());
+        let has_head = length >= input.len() - b"body".len();
+        assert_eq!(topic.as_deref(), has_head.then_some("a/b"));
     }
     let decoded = decode(&mut input, Version::V5, PACKET_BYTES_MAX);
     let Ok(Some(Packet::Publish(publish))) = decoded else { panic!("{decoded:?}") };

@@ -201,8 +201,21 @@ impl Connection {
     /// Makes the publishes with a tag wait while a queue is full or has stopped, or ends that wait.
     pub fn hold_refused_publishes(&mut self, holds: bool) {
         self.publishing.holder = holds.then(|| Arc::new(Holder::AtAnyRefusal));
-        // Their queues are known only once they have been read.
-        self.buffers.large.uploader().set_for_full_queue(holds);
+        self.expect_publish(|| None);
+    }
+
+    /// Says where the publish that is arriving goes. One that could be held must leave the memory
+    /// reserve to a full queue's workers, unless its `address` shows that its queues have room.
+    pub fn expect_publish(&self, address: impl FnOnce() -> Option<(ExchangeName, RoutingKey)>) {
+        let Client { service, host, .. } = &self.client;
+        let full = &service.metrics.memory.full_queues;
+        let has_room = |(exchange, key)| match service.catalog.route(host, &exchange, &key) {
+            Ok(To(targets)) => !full.includes_any(&targets.queues),
+            Ok(ByHeaders) | Err(_) => false,
+        };
+        let may_be_held = self.publishing.holder.is_some()
+            && (full.is_empty() || !address().is_some_and(has_room));
+        self.buffers.large.uploader().set_for_full_queue(may_be_held);
     }
 
     /// Like [`Connection::publish`]. The caller has checked the permissions for `address`.

@@ -192,6 +192,7 @@ impl Connection {
         }
         self.answers.write(self.encoder, &mut self.transport.output)?;
         self.handle_input()?;
+        self.expect_publish();
         if let Some(end) = self.session.ended() {
             return Err(of_end(end).into());
         }

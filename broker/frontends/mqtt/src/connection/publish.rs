@@ -6,7 +6,7 @@ use std::time::Duration;
 use bellwether_amqp::Exception;
 use bellwether_cluster::stats::Risk;
 use bellwether_frontends_common::AtLimit;
-use bellwether_mqtt::{Ack, Error, Message, Publish, Reason, Version};
+use bellwether_mqtt::{Ack, Error, Message, Publish, Reason, Version, publish_head};
 use bellwether_topics::{Content, Unreleased};
 use bytes::Bytes;
 
@@ -48,6 +48,16 @@ impl Connection {
             self.start(async move { log.caught_up().await }, |_, ()| Ok(()));
         }
         !is_behind
+    }
+
+    /// Tells the transport the address of a PUBLISH that has arrived in part.
+    pub(super) fn expect_publish(&mut self) {
+        let Connection { transport, permissions, importer, encoder, .. } = self;
+        transport.expect_publish(|| {
+            let head = publish_head(&transport.socket.input, encoder.version())?;
+            let head = content(&transport.client.service, permissions.exchange(), importer, &head);
+            head.ok().map(|head| (head.exchange.clone(), head.published_key()))
+        });
     }
 
     /// At a limit, only a client that is connected and cannot be told waits.
