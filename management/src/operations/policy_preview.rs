@@ -124,7 +124,10 @@ impl Edit<'_> {
             preview.remarks.push(format!("this replaces {noun} {name}, which also set {keys}"));
         }
         preview.remarks.extend(changes.iter().map(|(change, names)| self.describe(change, names)));
-        let limits = situation.changes(&self.after, false);
+        let replaced = situation.rules.iter().find(|old| self.rule.replaces(old));
+        let ends_staging =
+            |queue: &str| replaced.into_iter().chain([&self.rule]).any(|it| it.unstages(queue));
+        let limits = situation.changes(&self.after, ends_staging);
         preview.loss = Loss::estimate(client, &limits, &Additions::default()).await?;
         Ok(preview)
     }

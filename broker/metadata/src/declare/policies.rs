@@ -9,7 +9,7 @@ pub use bellwether_coordinator::records::POLICIES_MAX;
 use bellwether_coordinator::records::{PoliciesRecord, RecordError};
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::{
-    DeadLetters, Lifetime, Policy, PolicyDetails, PolicyOptions, PutOutcome, QueueLimits,
+    ApplyTo, DeadLetters, Lifetime, Policy, PolicyDetails, PolicyOptions, PutOutcome, QueueLimits,
     QueueOptions,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -99,16 +99,44 @@ impl Change {
 
     fn to_write(&self, path: Path, present: Option<&Document>) -> NextWrite {
         let mut record = read(present).map_err(|error| exchanges::unreadable(&error))?;
-        let outcome = self.apply(&mut record)?;
+        let has_unstaged = self.unstage(&mut record);
+        let outcome = self.apply(&mut record)?.or(has_unstaged.then_some(PutOutcome::Updated));
         Ok(outcome.map(|outcome| (replace(&path, present, record.to_bytes()), outcome)))
+    }
+
+    fn name(&self) -> &PolicyName {
+        match self {
+            Change::Set(details) => &details.policy.name,
+            Change::Delete(name) => name,
+        }
+    }
+
+    /// Ends the staging of the queues that the policy names, before or after this change. They
+    /// would otherwise follow an interrupted import for ever. Returns whether there were any.
+    fn unstage(&self, record: &mut PoliciesRecord) -> bool {
+        let Some(staged) = &mut record.staged else { return false };
+        let before = record.policies.iter().find(|one| one.policy.name == *self.name());
+        let after = match self {
+            Change::Set(details) => Some(&**details),
+            Change::Delete(_) => None,
+        };
+        let count = staged.queues.len();
+        for details in before.into_iter().chain(after).filter(|one| concerns_queues(one)) {
+            // The cache skips an invalid pattern too.
+            if let Ok(pattern) = Pattern::new(&details.policy.pattern) {
+                staged.queues.retain(|queue| !pattern.permits(queue));
+            }
+        }
+        let has_unstaged = staged.queues.len() < count;
+        if staged.queues.is_empty() {
+            record.staged = None;
+        }
+        has_unstaged
     }
 
     /// `None` if the record already has the change.
     pub fn apply(&self, record: &mut PoliciesRecord) -> Result<Option<PutOutcome>, ErrorBody> {
-        let name = match self {
-            Change::Set(details) => &details.policy.name,
-            Change::Delete(name) => name,
-        };
+        let name = self.name();
         let at = record.policies.binary_search_by(|one| one.policy.name.cmp(name));
         let is_newly_counting = match self {
             Change::Set(details) if has_byte_limit(details) => {
@@ -148,6 +176,13 @@ pub(super) fn replace(path: &Path, present: Option<&Document>, bytes: Bytes) -> 
     match present {
         None => create(path, bytes),
         Some(document) => Write::Set { path: path.clone(), bytes, version: document.version },
+    }
+}
+
+fn concerns_queues(details: &PolicyDetails) -> bool {
+    match details.apply_to {
+        Some(apply_to) => apply_to != ApplyTo::Exchanges,
+        None => details.policy.options.concerns_queues(),
     }
 }
 

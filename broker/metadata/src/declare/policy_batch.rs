@@ -196,6 +196,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_later_policy_applies_to_the_staged_queues_that_it_names_and_leaves_the_others() {
+        let broker = TestBroker::new().await;
+        let mut staged = batch(50, 40);
+        staged.staged_for = Some(vec![queue("named"), queue("other")]);
+        put(&broker, &staged).await.unwrap();
+        broker.declare("named").await;
+        broker.declare("other").await;
+        let policy = batch(3, 40).policies.remove(0).policy;
+        let later = Policy { name: "later".parse().unwrap(), pattern: "named".into(), ..policy };
+        broker.declarations.set_policy(&host(), later).await.unwrap();
+        assert_eq!(limits(&broker, "named"), (Some(3), Some(TTL_MS + 3)));
+        assert_eq!(limits(&broker, "other"), (None, Some(TTL_MS + 50)));
+    }
+
+    #[tokio::test]
     async fn a_staged_queue_has_its_coming_ttl_and_no_length_limit_until_the_batch_is_set() {
         let broker = TestBroker::new().await;
         broker.declare("old").await;

@@ -382,6 +382,7 @@ class Policies(LossTest):
         self.assertEqual(self.depth("new"), 20)
         self.assertIn("an import has not finished", json.dumps(self.cli("queue describe new")))
 
+        self.assertIn("8 from queue new", self.refusal("policy set short new --priority 1 --max-length 12"))
         self.assertIn("5 from queue new", self.refusal("restore FILE"))
         self.cli("restore FILE --yes")
         self.wait_for("new", ready=15)

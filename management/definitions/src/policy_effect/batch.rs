@@ -58,7 +58,7 @@ pub async fn plan_policies(
     for rule in &added {
         rules = with_rule(&rules, rule);
     }
-    let changes = situation.changes(&rules, true);
+    let changes = situation.changes(&rules, |_| true);
     let loss = Loss::estimate(client, &changes, &additions(topology, &rules)).await?;
     let mut planned = PolicySteps { loss, ..PolicySteps::default() };
 

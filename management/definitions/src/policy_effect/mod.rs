@@ -58,16 +58,20 @@ impl Situation {
     }
 
     /// Each queue's limits now and under `rules`. A queue of an unfinished import drops nothing
-    /// until a change `ends_staging`.
+    /// until a change `ends_staging` for it.
     #[must_use]
-    pub fn changes(&self, rules: &[Rule], ends_staging: bool) -> Vec<QueueChange<'_>> {
+    pub fn changes(
+        &self,
+        rules: &[Rule],
+        ends_staging: impl Fn(&str) -> bool,
+    ) -> Vec<QueueChange<'_>> {
         let mut changes = Vec::new();
         for queue in &self.queues {
             let mut before = DropLimits::of(queue.into(), &self.rules);
             let mut after = DropLimits::of(queue.into(), rules);
             if queue.ignored.iter().any(|it| it.name == PolicyBatch::IGNORED_WHILE_STAGED) {
                 before = before.suspended();
-                if !ends_staging {
+                if !ends_staging(queue.summary.name.as_str()) {
                     after = before.clone();
                 }
             }

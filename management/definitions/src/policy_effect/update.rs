@@ -40,7 +40,7 @@ fn lowers_a_length(update: &Update, before: DeclaredQueue<'_>, after: DeclaredQu
 
 async fn estimate(client: &Client, updated: DeclaredQueue<'_>) -> Result<Loss, ReadError> {
     let situation = Situation::read(client).await?;
-    let mut changes = situation.changes(&situation.rules, false);
+    let mut changes = situation.changes(&situation.rules, |_| false);
     for change in changes.iter_mut().filter(|it| it.queue.summary.name == *updated.name) {
         change.after = DropLimits::of(updated, &situation.rules);
     }

@@ -1,7 +1,7 @@
 //! The effect of policies, and policy changes on running brokers.
 
 use bellwether_coordinator::records::QueueDefinition;
-use bellwether_protocol::client::{ApplyTo, ExchangeKind, Overflow, Response, RetryDelays};
+use bellwether_protocol::client::{ExchangeKind, Overflow, Response, RetryDelays};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::RoutingKey;
 use bellwether_shard::shard::input::{QueueUpdate, ShardInput};
