@@ -38,6 +38,42 @@ struct CompiledPolicy {
     counts_backlog: bool,
 }
 
+impl CompiledPolicy {
+    /// The lowest value applies.
+    fn rank(&self) -> (Reverse<i16>, &PolicyName) {
+        (Reverse(self.details.policy.priority), &self.details.policy.name)
+    }
+}
+
+/// The names whose options a change can affect. Matching every queue against a thousand policies
+/// would hold the cache's lock for long.
+pub enum Affected {
+    All,
+    Matching(Vec<Arc<Pattern>>),
+}
+
+impl Affected {
+    /// Both lists are in order of precedence.
+    fn by_change(before: &[CompiledPolicy], after: &[CompiledPolicy]) -> Affected {
+        let is_in = |all: &[CompiledPolicy], one: &CompiledPolicy| {
+            let found = all.binary_search_by(|other| other.rank().cmp(&one.rank()));
+            found.is_ok_and(|at| {
+                all[at].details == one.details && all[at].counts_backlog == one.counts_backlog
+            })
+        };
+        let removed = before.iter().filter(|one| !is_in(after, one));
+        let added = after.iter().filter(|one| !is_in(before, one));
+        Affected::Matching(removed.chain(added).map(|one| Arc::clone(&one.pattern)).collect())
+    }
+
+    pub fn includes(&self, name: &str) -> bool {
+        match self {
+            Affected::All => true,
+            Affected::Matching(patterns) => patterns.iter().any(|pattern| pattern.permits(name)),
+        }
+    }
+}
+
 #[derive(Debug)]
 struct CompiledOperatorPolicy {
     name: String,
@@ -90,12 +126,10 @@ pub struct Policies {
 
 impl Policies {
     /// Replaces the policies of a virtual host with those in its document.
-    pub fn replace(&mut self, host: &VirtualHost, record: Option<PoliciesRecord>) {
-        self.staged.remove(host);
-        let Some(mut record) = record else {
-            self.by_host.remove(host);
-            return;
-        };
+    pub fn replace(&mut self, host: &VirtualHost, record: Option<PoliciesRecord>) -> Affected {
+        // The old policies keep their compiled patterns alive for the new ones.
+        let (before, staged_before) = (self.by_host.remove(host), self.staged.remove(host));
+        let Some(mut record) = record else { return Affected::All };
         if let Some(staged) = record.staged.take() {
             let StagedPolicies { queues, policies, parameters, .. } = *staged;
             let policies = self.compile(host, policies);
@@ -103,7 +137,12 @@ impl Policies {
             self.staged.insert(host.clone(), Staged { queues, policies, operator_policies });
         }
         let all = self.compile(host, record);
+        let affected = match staged_before.is_some() || self.staged.contains_key(host) {
+            true => Affected::All,
+            false => Affected::by_change(&before.unwrap_or_default(), &all),
+        };
         self.by_host.insert(host.clone(), all);
+        affected
     }
 
     fn compile(&mut self, host: &VirtualHost, record: PoliciesRecord) -> Vec<CompiledPolicy> {
@@ -124,9 +163,7 @@ impl Policies {
         };
         let mut all: Vec<CompiledPolicy> =
             record.policies.into_iter().filter_map(matching).collect();
-        all.sort_by_key(|one| {
-            (Reverse(one.details.policy.priority), one.details.policy.name.clone())
-        });
+        all.sort_by(|one, two| one.rank().cmp(&two.rank()));
         all
     }
 

@@ -282,8 +282,8 @@ impl Tree {
                     Some(document) => self.policy_documents.insert(host.clone(), document.clone()),
                     None => self.policy_documents.remove(&host),
                 };
-                self.policies.replace(&host, record);
-                self.apply_policies(&host, changes);
+                let affected = self.policies.replace(&host, record);
+                self.apply_policies_to(&host, &affected, changes);
             }
             PathKind::Parameters(host) => {
                 let record = bytes.map(ParametersRecord::parse).transpose()?;

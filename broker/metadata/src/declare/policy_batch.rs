@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellwether_coordinator::coordinator::{Document, Path, WRITE_BYTES_MAX, Write};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{ParametersRecord, PoliciesRecord, StagedPolicies};
+use bellwether_coordinator::records::{
+    OPERATOR_POLICIES_MAX, ParametersRecord, PoliciesRecord, StagedPolicies,
+};
 use bellwether_protocol::client::{Component, Parameter, PolicyBatch, PutOutcome};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{QueueName, VirtualHost};
@@ -67,9 +69,10 @@ impl Declarations {
 impl Batch {
     fn checked(batch: PolicyBatch) -> Result<Batch, ErrorBody> {
         let PolicyBatch { policies, operator_policies, staged_for, .. } = batch;
-        if policies.len().max(operator_policies.len()) > POLICIES_MAX {
+        if policies.len() > POLICIES_MAX || operator_policies.len() > OPERATOR_POLICIES_MAX {
             let text = format!(
-                "a virtual host may have {POLICIES_MAX} policies and {POLICIES_MAX} operator policies"
+                "a virtual host may have {POLICIES_MAX} policies and {OPERATOR_POLICIES_MAX} \
+                 operator policies"
             );
             return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
         }

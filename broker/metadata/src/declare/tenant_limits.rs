@@ -5,7 +5,7 @@ use bellwether_amqp::options::{key, read_limits};
 use bellwether_coordinator::coordinator::{Document, Path};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    LinkTerms, POLICIES_MAX, ParametersRecord, StoredParameter, UnknownFields,
+    LinkTerms, OPERATOR_POLICIES_MAX, ParametersRecord, StoredParameter, UnknownFields,
 };
 use bellwether_protocol::client::{Component, Parameter, PutOutcome, limit};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -93,7 +93,7 @@ impl Change {
         put: &Parameter,
         record: &mut ParametersRecord,
     ) -> Result<Option<PutOutcome>, ErrorBody> {
-        let is_full = record.of(put.component).count() >= POLICIES_MAX;
+        let is_full = record.of(put.component).count() >= OPERATOR_POLICIES_MAX;
         let all = &mut record.parameters;
         let key = (put.component.name(), put.name.as_str());
         let at = all.binary_search_by(|one| (one.component.as_str(), one.name.as_str()).cmp(&key));
@@ -111,7 +111,7 @@ impl Change {
             (Err(_), None) => return Ok(None),
             (Err(_), Some(_)) if is_full => {
                 let text = format!(
-                    "this virtual host has the maximum of {POLICIES_MAX} operator policies; delete \
+                    "this virtual host has the maximum of {OPERATOR_POLICIES_MAX} operator policies; delete \
                      some, or use one pattern for several names"
                 );
                 return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));

@@ -9,14 +9,27 @@ use bellwether_protocol::names::{PolicyName, VirtualHost};
 
 use super::{Changes, Tree};
 use crate::cache::exchange_types::hash_of;
+use crate::cache::policies::Affected;
 
 impl Tree {
-    /// Reapplies a virtual host's policies to its queues and exchanges. This is the only update
-    /// that iterates over all queues.
+    /// Reapplies a virtual host's policies to its queues and exchanges.
     pub(super) fn apply_policies(&mut self, host: &VirtualHost, changes: &mut Changes) {
+        self.apply_policies_to(host, &Affected::All, changes);
+    }
+
+    /// This is the only update that iterates over all queues.
+    pub(super) fn apply_policies_to(
+        &mut self,
+        host: &VirtualHost,
+        affected: &Affected,
+        changes: &mut Changes,
+    ) {
+        let is_affected = |of: &VirtualHost, name: &str| of == host && affected.includes(name);
         let mut rerouted = false;
         for (id, entry) in &mut self.queues {
-            let Some(declared) = entry.as_declared.as_ref().filter(|of| of.virtual_host == *host)
+            let declared = entry.as_declared.as_ref();
+            let Some(declared) =
+                declared.filter(|it| is_affected(&it.virtual_host, it.name.as_str()))
             else {
                 continue;
             };
@@ -30,7 +43,7 @@ impl Tree {
                 rerouted = true;
             }
         }
-        let known = self.exchanges.iter().filter(|((of, _), _)| of == host);
+        let known = self.exchanges.iter().filter(|((of, name), _)| is_affected(of, name.as_str()));
         for ((_, name), (record, _)) in known {
             let (options, _) = self.policies.exchange(host, name, &record.options);
             if self.routing.options(host, name) != Some(&options) {
