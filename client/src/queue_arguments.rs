@@ -37,9 +37,8 @@ pub(crate) fn take_declaration(options: &mut QueueOptions) -> AmqpDeclaration {
     if options.limits.max_priority.is_none() {
         arguments["x-ignore-priorities"] = true.into();
     }
-    if options.dead_letters.exchange.is_some() {
-        arguments["x-dead-letter-strategy"] = "at-least-once".into();
-    }
+    // A policy or an update may add the dead-letter exchange later.
+    arguments["x-dead-letter-strategy"] = "at-least-once".into();
     AmqpDeclaration { durable: true, arguments: arguments.to_string() }
 }
 

@@ -66,6 +66,11 @@ impl QueueUpdate {
             .with("dead-letter-routing-key", route.routing_key.as_ref().map(|key| key.as_str()))
     }
 
+    /// Makes a queue keep every dead letter until a target has stored it, as a native queue does.
+    pub fn dead_letters_at_least_once(self) -> Self {
+        self.with("dead-letter-strategy", "at-least-once")
+    }
+
     /// The deduplication window of a queue that was declared to deduplicate.
     pub fn cache_ttl(self, window: Option<Duration>) -> Self {
         self.with("cache-ttl", window.map(millis))

@@ -40,6 +40,9 @@ pub struct UpdateArgs {
     /// Routing key for dead letters
     #[arg(long, value_name = "KEY")]
     dead_letter_routing_key: Option<RoutingKey>,
+    /// Whether a dead letter that has no route stays pending or is dropped
+    #[arg(long, value_name = "STRATEGY", value_parser = ["at-least-once", "at-most-once"])]
+    dead_letter_strategy: Option<String>,
     /// Delete the queue and its messages after this long without a consumer or a redeclaration
     #[arg(long, value_name = "TIME")]
     expires: Option<DurationArg>,
@@ -85,6 +88,7 @@ enum Unset {
     RetryDelay,
     DeadLetterExchange,
     DeadLetterRoutingKey,
+    DeadLetterStrategy,
     Expires,
     CacheTtl,
     CacheSize,
@@ -132,6 +136,7 @@ impl UpdateArgs {
             (RETRIES, self.retries.value()),
             (key::DEAD_LETTER_EXCHANGE, json!(exchange)),
             (key::DEAD_LETTER_KEY, json!(routing_key)),
+            (key::DEAD_LETTER_STRATEGY, json!(self.dead_letter_strategy)),
             (key::EXPIRES, millis(self.expires)),
             (key::CACHE_TTL, millis(self.cache_ttl)),
             (key::CACHE_SIZE, json!(self.cache_size)),
@@ -173,6 +178,7 @@ impl Unset {
             Unset::RetryDelay => RETRIES,
             Unset::DeadLetterExchange => key::DEAD_LETTER_EXCHANGE,
             Unset::DeadLetterRoutingKey => key::DEAD_LETTER_KEY,
+            Unset::DeadLetterStrategy => key::DEAD_LETTER_STRATEGY,
             Unset::Expires => key::EXPIRES,
             Unset::CacheTtl => key::CACHE_TTL,
             Unset::CacheSize => key::CACHE_SIZE,

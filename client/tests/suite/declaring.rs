@@ -53,6 +53,7 @@ async fn groups_and_deduplication_become_arguments_that_turn_no_priorities_on() 
         "x-cache-size": 9,
         "x-queue-type": "quorum",
         "x-ignore-priorities": true,
+        "x-dead-letter-strategy": "at-least-once",
     });
     assert_eq!(arguments, expected);
 }
@@ -66,7 +67,12 @@ async fn queue_that_asks_for_priorities_does_not_ignore_them() {
     let declaring = client.declare_deduplicated("orders", &keys, options);
     let (declared, arguments) = tokio::join!(declaring, accept_declaration(&mut session));
     declared.unwrap();
-    assert_eq!(arguments, json!({"x-message-deduplication": true, "x-queue-type": "quorum"}));
+    let expected = json!({
+        "x-message-deduplication": true,
+        "x-queue-type": "quorum",
+        "x-dead-letter-strategy": "at-least-once",
+    });
+    assert_eq!(arguments, expected);
 }
 
 #[tokio::test]

@@ -74,6 +74,21 @@ class Updates(UpdateTest):
         with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "received '7' but current is '1'"):
             channel.queue_declare("jobs", durable=True, arguments={"x-delivery-limit": 7})
 
+    def test_grouped_queues_keep_expired_messages_until_a_policys_exchange_has_a_route(self):
+        self.run_command("queue declare late-new --group-by routing-key --message-ttl 1ms")
+        arguments = {"x-queue-type": "quorum", "x-group-by": "routing-key", "x-message-ttl": 1}
+        self.channel().queue_declare("late-stored", durable=True, arguments=arguments)
+        self.run_command("queue update late-stored --dead-letter-strategy at-least-once")
+        self.run_command("queue declare late-stored --group-by routing-key --message-ttl 1ms")
+        self.run_command("policy set late late-.* --dead-letter-exchange= --dead-letter-routing-key=late --yes")
+        for queue in ("late-new", "late-stored"):
+            path = f"/api/queues/%2F/{queue}"
+            eventually("the policy", lambda it=path: self.http.get(it).json.get("policy") == "late")
+            self.publish(queue, queue)
+            eventually("a pending dead letter", lambda it=path: self.http.get(it).json.get("messages_dlx") == 1)
+        self.declare("late")
+        eventually("both arrive", lambda: sorted(self.bodies("late")) == ["late-new", "late-stored"])
+
     def test_a_lower_limit_needs_consent_and_counts_the_backlog(self):
         self.declare("long")
         self.publish("long", *"012345")

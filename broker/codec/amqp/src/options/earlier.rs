@@ -77,7 +77,7 @@ pub fn rewind(earlier: &Object, current: &mut QueueOptions, asked: &QueueOptions
                 dead_letters.routing_key.clone_from(&asked.dead_letters.routing_key);
             }
             RETRIES => limits.retries = asked.limits.retries,
-            // Only arguments state the deduplication window.
+            // Only arguments state the others.
             _ => {}
         }
     }

@@ -10,7 +10,7 @@ use super::{ARGUMENT_PREFIX, Settings, Spec, key};
 pub const RETRIES: &str = "retries";
 
 /// The options that an update can change.
-pub const UPDATABLE_KEYS: [&str; 11] = [
+pub const UPDATABLE_KEYS: [&str; 12] = [
     key::MESSAGE_TTL,
     key::EXPIRES,
     key::MAX_LENGTH,
@@ -19,6 +19,7 @@ pub const UPDATABLE_KEYS: [&str; 11] = [
     key::DELIVERY_LIMIT,
     key::DEAD_LETTER_EXCHANGE,
     key::DEAD_LETTER_KEY,
+    key::DEAD_LETTER_STRATEGY,
     key::CACHE_TTL,
     key::CACHE_SIZE,
     RETRIES,
@@ -116,7 +117,7 @@ impl Update {
         self.check_deduplication(&settings)?;
         let limits = match arguments {
             Some(arguments) => {
-                self.write_arguments(options, arguments);
+                self.write_arguments(arguments);
                 settings.stored_limits()
             }
             None => native_limits(&settings)?,
@@ -150,20 +151,7 @@ impl Update {
         }
     }
 
-    /// `options` are those before the update.
-    fn write_arguments(&self, options: &QueueOptions, arguments: &mut Arguments) {
-        // The native client declares grouped and deduplicating queues with arguments. They keep
-        // their dead letters like other native queues.
-        let is_native = arguments.contains_key(&argument(key::IGNORE_PRIORITIES))
-            || (options.limits.max_priority.is_some()
-                && !arguments.contains_key(&argument(key::MAX_PRIORITY)));
-        if is_native
-            && options.dead_letters.exchange.is_none()
-            && self.dead_letters().exchange.is_some()
-        {
-            let strategy = arguments.entry(argument(key::DEAD_LETTER_STRATEGY));
-            strategy.or_insert_with(|| "at-least-once".into());
-        }
+    fn write_arguments(&self, arguments: &mut Arguments) {
         for (key, value) in &self.values {
             match value {
                 Value::Null => arguments.remove(&argument(key)),
@@ -227,6 +215,9 @@ fn native_limits(settings: &Settings) -> Result<QueueLimits, &'static str> {
     }
     if settings.text(key::OVERFLOW) == Some("reject-publish-dlx") {
         return Err("a native queue cannot have reject-publish-dlx; use reject-publish");
+    }
+    if settings.text(key::DEAD_LETTER_STRATEGY) == Some("at-most-once") {
+        return Err("a native queue keeps its dead letters, so it cannot have at-most-once");
     }
     Ok(settings.limits())
 }
@@ -321,9 +312,11 @@ mod tests {
     }
 
     #[test]
-    fn native_grouped_queue_keeps_dead_letters_and_loses_the_default_limit_with_its_exchange() {
+    fn stored_queue_gains_a_strategy_and_loses_the_default_limit_with_its_exchange() {
         let mut options = QueueOptions::default();
-        let mut arguments = Map::from_iter([("x-ignore-priorities".to_owned(), json!(true))]);
+        let mut arguments = Map::new();
+        let strategy = json!({"dead-letter-strategy": "at-least-once"});
+        apply(&mut options, Some(&mut arguments), &strategy).unwrap();
         apply(&mut options, Some(&mut arguments), &dead_letters_to(Some("dead"))).unwrap();
         assert_eq!(options.limits.delivery_limit, Some(20));
         assert_eq!(arguments["x-dead-letter-strategy"], "at-least-once");
@@ -339,6 +332,7 @@ mod tests {
             (json!({"max-length": "many"}), "must be an integer"),
             (json!({"dead-letter-routing-key": "k"}), "change together"),
             (json!({"cache-ttl": 5}), "not declared to deduplicate"),
+            (json!({"dead-letter-strategy": "at-most-once"}), "keeps its dead letters"),
             (json!({"delivery-limit": 0}), "-1 for no limit"),
             (json!({"retries": {"most_ms": 5}}), "the first delay"),
             (json!({"retries": {"first_ms": 5, "jitter_percent": 256}}), "in its range"),
