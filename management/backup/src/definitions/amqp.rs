@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_amqp::options::{Settings, deduplication_arguments, is_deduplication_argument, key};
+use bellwether_amqp::options::{
+    Settings, deduplication_arguments, is_deduplication_argument, is_updatable_argument, key,
+};
 use bellwether_amqp::{hash_exchange, is_deduplicating, is_delayed};
 use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::{Client, Destination, ExchangeKind};
 use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
-use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
+use bellwether_protocol::delayed_exchange::{
+    DELAYED_TYPE, DELAYED_TYPE_ARGUMENT, exchange_of_delay_queue,
+};
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
@@ -81,18 +85,18 @@ impl AmqpJson {
         self.exchanges.is_empty() && self.queues.is_empty()
     }
 
-    /// Describes the objects that are declared over AMQP both in this backup and in the cluster
+    /// Whether `queue update` can change the queue.
+    pub fn is_updatable(&self, queue: &str) -> bool {
+        exchange_of_delay_queue(queue).is_none()
+            && !self.queues.get(queue).is_some_and(DeclarationJson::is_stream)
+    }
+
+    /// Describes the exchanges that are declared over AMQP both in this backup and in the cluster
     /// (`found`), but differently.
-    pub fn differences(&self, found: &AmqpJson) -> Vec<String> {
-        let kinds = [
-            ("exchange", &self.exchanges, &found.exchanges),
-            ("queue", &self.queues, &found.queues),
-        ];
-        let differences = kinds.into_iter().flat_map(|(kind, wanted, found)| {
-            wanted.iter().filter_map(move |(name, wanted)| {
-                let there = found.get(name).filter(|there| !there.is_equivalent(wanted))?;
-                Some(format!("{kind} {name} has {there} here and {wanted} in the backup"))
-            })
+    pub fn exchange_differences(&self, found: &AmqpJson) -> Vec<String> {
+        let differences = self.exchanges.iter().filter_map(|(name, wanted)| {
+            let there = found.exchanges.get(name).filter(|there| *there != wanted)?;
+            Some(format!("exchange {name} has {there} here and {wanted} in the backup"))
         });
         differences.collect()
     }
@@ -109,18 +113,26 @@ fn restorable_queues<'de, D: Deserializer<'de>>(
 impl DeclarationJson {
     /// As in a redeclare, `x-ignore-priorities` is not compared. The Rust client adds it to a new
     /// queue, so the same program may have declared one queue with it and one without.
-    fn is_equivalent(&self, other: &DeclarationJson) -> bool {
-        let compared = |declaration: &DeclarationJson| {
-            let mut arguments = declaration.arguments.clone();
-            arguments.remove("x-ignore-priorities");
-            (declaration.durable, arguments)
-        };
-        compared(self) == compared(other)
+    pub fn compared(&self) -> DeclarationJson {
+        let mut compared = self.clone();
+        compared.arguments.remove("x-ignore-priorities");
+        compared
+    }
+
+    /// What is compared, without the arguments that an update can change.
+    pub fn fixed(&self) -> DeclarationJson {
+        let mut fixed = self.compared();
+        fixed.arguments.retain(|name, _| !is_updatable_argument(name));
+        fixed
+    }
+
+    fn is_stream(&self) -> bool {
+        self.arguments.get(QUEUE_TYPE_ARGUMENT).is_some_and(|it| it == STREAM_TYPE)
     }
 
     /// A backup may hold values that its cluster ignored. No queue could be created with them.
     fn drop_invalid_deduplication(&mut self) {
-        let is_stream = self.arguments.get(QUEUE_TYPE_ARGUMENT).is_some_and(|it| it == STREAM_TYPE);
+        let is_stream = self.is_stream();
         let lacks_ttl =
             |it: Settings| is_stream && it.flag(key::DEDUPLICATION) && !it.has(key::CACHE_TTL);
         if deduplication_arguments(&self.arguments).ok().is_none_or(lacks_ttl) {

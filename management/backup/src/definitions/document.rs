@@ -134,6 +134,13 @@ impl Options {
         Options { limits: LimitsJson { delivery_limit, ..self.limits }, ..self.clone() }
     }
 
+    /// These options without those that an update can change.
+    pub fn fixed(&self) -> Options {
+        let limits = LimitsJson { max_priority: self.limits.max_priority, ..LimitsJson::default() };
+        let (dead_letter_exchange, dead_letter_routing_key, expires_ms) = (None, None, None);
+        Options { limits, dead_letter_exchange, dead_letter_routing_key, expires_ms, ..*self }
+    }
+
     fn dead_letters(&self) -> Result<DeadLetters, Failure> {
         let exchange = self.dead_letter_exchange.as_ref().map(ExchangeName::new).transpose();
         let routing_key = self.dead_letter_routing_key.as_ref().map(RoutingKey::new).transpose();

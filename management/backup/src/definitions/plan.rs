@@ -19,7 +19,7 @@ use crate::users::UserAction;
 const DIFFERENCES_SHOWN: usize = 20;
 
 /// The objects that a restore must create. An existing object that differs is reported as a
-/// conflict and never modified.
+/// conflict and never modified. A queue's options that an update can change are only reported.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub virtual_host_options: Option<VirtualHostJson>,
@@ -105,7 +105,7 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
     compare_policies(&mut plan, wanted, found);
     compare_parameters(&mut plan, wanted, found);
     compare_virtual_host_options(&mut plan, wanted, found);
-    plan.differences.extend(wanted.amqp.differences(&found.amqp));
+    plan.differences.extend(wanted.amqp.exchange_differences(&found.amqp));
     plan.bindings = wanted.bindings.difference(&found.bindings).cloned().collect();
     compare_settings(&mut plan, wanted, found);
     plan
@@ -149,10 +149,26 @@ fn compare_queues(plan: &mut Plan, wanted: &Definitions, found: &Definitions) {
             Some(_) if here != in_backup => plan.differences.push(format!(
                 "queue {name} is grouped by {here} here and by {in_backup} in the backup"
             )),
-            Some(there) if there.with_default_limit() == options.with_default_limit() => {}
-            Some(there) => plan
-                .differences
-                .push(format!("queue {name} has {there} here and {options} in the backup")),
+            Some(there) => {
+                let declarations = found.amqp.queues.get(name).zip(wanted.amqp.queues.get(name));
+                let is_updatable = found.amqp.is_updatable(name)
+                    && there.fixed() == options.fixed()
+                    && declarations.is_none_or(|(here, saved)| here.fixed() == saved.fixed());
+                let mut both = Vec::new();
+                if there.with_default_limit() != options.with_default_limit() {
+                    both.push((there.to_string(), options.to_string()));
+                }
+                let differing =
+                    declarations.filter(|(here, saved)| here.compared() != saved.compared());
+                both.extend(differing.map(|(here, saved)| (here.to_string(), saved.to_string())));
+                for (here, saved) in both {
+                    let text = format!("queue {name} has {here} here and {saved} in the backup");
+                    match is_updatable {
+                        true => plan.remarks.push(format!("{text}; it keeps its current options")),
+                        false => plan.differences.push(text),
+                    }
+                }
+            }
         }
     }
 }
@@ -214,8 +230,8 @@ fn compare_settings(plan: &mut Plan, wanted: &Definitions, found: &Definitions) 
 
 pub fn conflict_message(differences: &[String]) -> String {
     let intro = "nothing was restored because the backup conflicts with existing definitions:";
-    let advice = "Remove the conflicting definitions from the backup, or change them in the cluster. \
-         `bellwether queue update` changes a queue's limits and keeps its messages.";
+    let advice =
+        "Remove the conflicting definitions from the backup, or change them in the cluster.";
     format!("{}\n{advice}", bulleted(intro, differences))
 }
 

@@ -272,6 +272,27 @@ fn queue_that_only_ignores_priorities_is_no_conflict() {
 }
 
 #[test]
+fn updated_queue_is_reported_and_keeps_its_options_but_a_stream_is_a_conflict() {
+    let wanted =
+        parse(include_bytes!("../../fixtures/definitions-format-10-delayed.json")).unwrap();
+    let mut found = Definitions { bindings: Default::default(), ..wanted.clone() };
+    found.queues.get_mut("orders").unwrap().limits.max_bytes = Some(7);
+    let arguments = &mut found.amqp.queues.get_mut("orders").unwrap().arguments;
+    arguments.insert("x-max-length-bytes".to_owned(), 7.into());
+    let planned = plan(&wanted, &found);
+    assert_eq!((planned.differences, planned.queues), (vec![], vec![]));
+    assert_eq!(planned.bindings.len(), wanted.bindings.len());
+    assert!(planned.remarks[0].contains("max_bytes 7"), "{:?}", planned.remarks);
+
+    let mut streams = [wanted, found];
+    for one in &mut streams {
+        let arguments = &mut one.amqp.queues.get_mut("orders").unwrap().arguments;
+        arguments.insert("x-queue-type".to_owned(), "stream".into());
+    }
+    assert!(plan(&streams[0], &streams[1]).differences[0].contains("max_bytes 7"));
+}
+
+#[test]
 fn an_existing_backup_is_never_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("b.json");

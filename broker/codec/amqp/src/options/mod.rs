@@ -27,4 +27,6 @@ pub use spec::{
     ARGUMENT_PREFIX, BY_MESSAGE_ID, DEDUPLICATION_KEYS, Kind, QUEUE_TYPES, QueueType, SPECS, Spec,
     UPSTREAM_KEYS, integer, key,
 };
-pub use update::{RETRIES, UPDATABLE_KEYS, Update, retries_json, updatable_values};
+pub use update::{
+    RETRIES, UPDATABLE_KEYS, Update, is_updatable_argument, retries_json, updatable_values,
+};
