@@ -126,7 +126,7 @@ impl Edit<'_> {
         preview.remarks.extend(changes.iter().map(|(change, names)| self.describe(change, names)));
         let replaced = situation.rules.iter().find(|old| self.rule.replaces(old));
         let ends_staging =
-            |queue: &str| replaced.into_iter().chain([&self.rule]).any(|it| it.unstages(queue));
+            |queue: &str| replaced.into_iter().chain([self.rule]).any(|it| it.unstages(queue));
         let limits = situation.changes(&self.after, ends_staging);
         preview.loss = Loss::estimate(client, &limits, &Additions::default()).await?;
         Ok(preview)

@@ -1,5 +1,6 @@
 //! The effect of policies, and policy changes on running brokers.
 
+use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::client::{ExchangeKind, Overflow, Response, RetryDelays};
 use bellwether_protocol::ids::QueueId;
@@ -137,7 +138,7 @@ fn a_virtual_host_takes_a_policy_for_each_of_a_thousand_services_until_its_docum
     let add_to = |count: usize, source_bytes: usize| {
         let policies = (0..count).map(|number| service(number, source_bytes)).collect();
         let bytes = PoliciesRecord { policies, ..PoliciesRecord::default() }.to_bytes();
-        let present = Document { bytes, version: bellwether_coordinator::coordinator::Version(0) };
+        let present = Document { bytes, version: Version(0), own_ephemeral: false };
         let change = Change::Set(Box::new(service(count, source_bytes)));
         change.to_write(paths::policies(&host()), Some(&present)).map(drop).map_err(|it| it.code)
     };
