@@ -147,7 +147,7 @@ async fn serve(
     if session_end.is_none() {
         process.health.raise(HealthIssue::Stopping);
         let timeout = process.live.config.borrow().timing.drain_timeout;
-        frontends.sessions.store_waiting_publishes(timeout).await;
+        let timeout = frontends.sessions.prepare_to_stop(timeout).await;
         tokio::join!(
             drain(&cluster.shards, timeout),
             frontends.links.close(timeout),

@@ -24,6 +24,7 @@ pub mod errors;
 mod event_publisher;
 mod full_host;
 mod inbox;
+mod last_fanouts;
 pub mod leaders;
 pub mod login;
 pub mod outbound;

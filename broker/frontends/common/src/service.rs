@@ -28,6 +28,7 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{info, warn};
 
+use super::last_fanouts::LastFanouts;
 use super::outbound::{Finished, Outbound, ProducerPool};
 use super::publisher::Publishers;
 use super::topology::{Client, Topology};
@@ -251,18 +252,10 @@ impl Service {
         self.closed.cancel();
     }
 
-    /// Waits for `timeout`, and again while the copies of a stopping broker wait for memory. Giving
-    /// up on their publishes would leave a message in only some of its queues.
+    /// Waits for `timeout`, and longer while the fanouts of a stopping broker advance.
     pub async fn wait_past_fanouts(&self, timeout: Duration) {
-        let copies = &self.metrics.memory.copies;
-        loop {
-            let waits = copies.waits();
-            tokio::time::sleep(timeout).await;
-            let has_time = self.stop_deadline.get().is_some_and(|at| Instant::now() < *at);
-            if copies.waits() == waits || !has_time {
-                return;
-            }
-        }
+        let deadline = self.stop_deadline.get().copied().unwrap_or_else(Instant::now);
+        LastFanouts::until(&self.metrics.memory.copies, deadline).finish_all(timeout).await;
     }
 
     /// Whether the broker is closing all connections because it stops.
@@ -276,11 +269,21 @@ impl Service {
         Box::pin(task.track_future(super::event_publisher::run(Arc::clone(self), stop.clone())))
     }
 
-    /// Lets the publishes that wait at a tenant's limit be stored before the broker stops. Their
-    /// senders have no confirms, and would not send them again. From now on, fanouts have
-    /// `drain_timeout` to reach their queues.
-    pub async fn store_waiting_publishes(&self, drain_timeout: Duration) {
-        self.stop_deadline.get_or_init(|| tokio::time::sleep(drain_timeout).deadline());
+    /// Lets publishes be stored before the broker hands its queues over. Returns what is left of
+    /// `drain_timeout`, of which fanouts may take half.
+    pub async fn prepare_to_stop(&self, drain_timeout: Duration) -> Duration {
+        let after = |time| tokio::time::sleep(time).deadline();
+        self.stop_deadline.get_or_init(|| after(drain_timeout));
+        self.store_waiting_publishes().await;
+        let began = Instant::now();
+        let fanouts = LastFanouts::until(&self.metrics.memory.copies, after(drain_timeout / 2));
+        fanouts.finish_begun().await;
+        drain_timeout.saturating_sub(began.elapsed())
+    }
+
+    /// Waits for the publishes that are held at a tenant's limit. Their senders have no confirms,
+    /// and would not send them again.
+    async fn store_waiting_publishes(&self) {
         let metrics = &self.metrics;
         let has_waiting = || metrics.producers_withheld.get() > 0 || self.holds_at_caps();
         if !has_waiting() {

@@ -7,6 +7,7 @@
 //! own copy waits only in a full broker, and only for copies that leaders have been sent.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::Pool;
@@ -28,6 +29,9 @@ pub struct CopyTotals {
     /// The copies from the shared budget.
     shared: Gauge,
     waits: Gauge,
+    stored: Gauge,
+    awaited_fanouts: Gauge,
+    is_stopping: AtomicBool,
 }
 
 impl CopyTotals {
@@ -35,6 +39,23 @@ impl CopyTotals {
     #[must_use]
     pub fn waits(&self) -> u64 {
         self.waits.get()
+    }
+
+    /// How many copies of fanouts have been [stored](CopyCharge::stored).
+    #[must_use]
+    pub fn stored(&self) -> u64 {
+        self.stored.get()
+    }
+
+    /// Leaves the fanouts that begin from now on out of [`CopyTotals::awaited_fanouts`].
+    pub fn begin_stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// The unfinished fanouts that a stopping broker waits for.
+    #[must_use]
+    pub fn awaited_fanouts(&self) -> u64 {
+        self.awaited_fanouts.get()
     }
 }
 
@@ -45,6 +66,8 @@ pub struct Copies {
     publish_bytes: u64,
     /// Only the publisher's task changes it.
     own: Gauge,
+    is_fanout: bool,
+    is_awaited: bool,
 }
 
 /// One copy, which is counted until this is dropped.
@@ -62,9 +85,16 @@ impl Copies {
     /// `None` if all copies together are too small to count.
     #[must_use]
     pub fn of(metrics: &Arc<Metrics>, publish_bytes: u64, queues: usize) -> Option<Arc<Copies>> {
-        (publish_bytes.saturating_mul(queues as u64) > SMALL_MESSAGE_BYTES_MAX).then(|| {
-            Arc::new(Copies { metrics: Arc::clone(metrics), publish_bytes, own: Gauge::default() })
-        })
+        if publish_bytes.saturating_mul(queues as u64) <= SMALL_MESSAGE_BYTES_MAX {
+            return None;
+        }
+        let (totals, is_fanout) = (&metrics.memory.copies, queues > 1);
+        let is_awaited = is_fanout && !totals.is_stopping.load(Ordering::Relaxed);
+        if is_awaited {
+            totals.awaited_fanouts.add(1);
+        }
+        let (metrics, own) = (Arc::clone(metrics), Gauge::default());
+        Some(Arc::new(Copies { metrics, publish_bytes, own, is_fanout, is_awaited }))
     }
 
     /// Counts a copy of `bytes`. `None` if it must wait.
@@ -100,6 +130,23 @@ impl Copies {
         memory.limit_of(Pool::Journal).is_none_or(|budget| {
             memory.copies.shared.get() + bytes + (8 * bytes).min(budget / 4) <= budget
         })
+    }
+}
+
+impl Drop for Copies {
+    fn drop(&mut self) {
+        if self.is_awaited {
+            self.metrics.memory.copies.awaited_fanouts.subtract(1);
+        }
+    }
+}
+
+impl CopyCharge {
+    /// Notes that the queue has stored the copy.
+    pub fn stored(self) {
+        if let Some(charged) = self.0.as_ref().filter(|charged| charged.of.is_fanout) {
+            charged.of.metrics.memory.copies.stored.add(1);
+        }
     }
 }
 
@@ -153,6 +200,18 @@ mod tests {
         assert_eq!(take_all(&metrics, MIB, 100).len(), 1 + 7);
         let CopyTotals { own, large, shared, .. } = &metrics.memory.copies;
         assert_eq!([own, large, shared].map(Gauge::get), [0; 3]);
+    }
+
+    #[test]
+    fn a_stop_awaits_only_the_fanouts_that_began_before_it() {
+        let metrics = broker();
+        let totals = &metrics.memory.copies;
+        let (early, _single) = (take_all(&metrics, MIB, 2), take_all(&metrics, MIB, 1));
+        totals.begin_stop();
+        let _late = take_all(&metrics, MIB, 2);
+        assert_eq!(totals.awaited_fanouts(), 1);
+        early.into_iter().for_each(CopyCharge::stored);
+        assert_eq!((totals.awaited_fanouts(), totals.stored()), (0, 2));
     }
 
     #[test]

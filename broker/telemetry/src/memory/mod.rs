@@ -20,7 +20,7 @@ mod uploads;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-pub use copies::{COPY_RETRY_INTERVAL, Copies, CopyCharge};
+pub use copies::{COPY_RETRY_INTERVAL, Copies, CopyCharge, CopyTotals};
 pub use full_queues::SpaceWait;
 pub use intake::{
     LARGE_MESSAGE_BYTES, SENT_PUBLISH_WEIGHT, SMALL_MESSAGE_BYTES_MAX, is_near_reserve,

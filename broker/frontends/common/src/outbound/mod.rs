@@ -439,9 +439,10 @@ impl Outbound {
         if let Some(outbound) = self.dead_letters.as_mut().filter(|_| token > DEAD_LETTER_TOKENS) {
             return outbound.handle_outcome(now, (token, result), leaders);
         }
-        let Some((queue, _)) = self.attempts.remove(&token) else { return };
+        let Some((queue, copy)) = self.attempts.remove(&token) else { return };
         let Some(lane) = self.lanes.get_mut(&queue) else { return };
         let Err(error) = result else {
+            copy.stored();
             if let Some(batch) = lane.stored(token) {
                 self.answer(queue, &batch, None);
             }
