@@ -74,6 +74,12 @@ run_named() {
     run_lane "$1" --exact "${@:2}"
 }
 
+# The Python modules end last, so they get the CPU time of each lane that has ended.
+add_python_worker() {
+    local file="$TEST_RESULTS/python-xargs.pid"
+    [ ! -e "$file" ] || pkill -USR1 --pidfile "$file" --exact xargs || true
+}
+
 # Process tests and Python modules spend most of their time waiting, so the other tests run beside
 # them.
 run_lanes() {
@@ -81,11 +87,15 @@ run_lanes() {
     printf '\nThe process tests and the Python modules are printed when they end.\n'
     step "Process tests, beside the next three steps" \
         run_lane process --exact "${short_process_tests[@]/#/--skip=}" >"$process_log" 2>&1 &
+    local process_lane=$!
     step "Python modules: third-party clients, HTTP API and web UI" \
         integration-tests/end-to-end/run.sh >"$python_log" 2>&1 &
     RUST_TEST_THREADS="$cores" step "The tests of the other crates" run_lane other
     RUST_TEST_THREADS="$cores" step "All other simulated histories" \
         run_lane simulator --exact "${short_simulations[@]/#/--skip=}"
+    add_python_worker
+    wait "$process_lane"
+    add_python_worker
     wait
     cat "$python_log" "$process_log"
 }

@@ -96,5 +96,8 @@ modules() {
     basename --suffix=.py tests/*/test_*.py
 }
 # Each test class has its own cluster, and mostly waits.
-modules | awk '!seen[$0]++' |
-    xargs --max-procs="$(($(nproc) + 1))" -I MODULE bash -c 'run_module MODULE'
+modules | awk '!seen[$0]++' | {
+    # ./test.sh sends SIGUSR1, at which xargs runs one more module at a time.
+    [ -z "${TEST_RESULTS:-}" ] || echo "$BASHPID" >"$TEST_RESULTS/python-xargs.pid"
+    exec xargs --max-procs="$(($(nproc) + 1))" -I MODULE bash -c 'run_module MODULE'
+}
