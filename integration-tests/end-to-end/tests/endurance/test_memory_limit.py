@@ -284,7 +284,8 @@ class OneBroker(unittest.TestCase):
 
 class StoppingBroker(unittest.TestCase):
     def test_an_unconfirmed_fanout_reaches_all_its_queues(self):
-        broker = self.enterContext(Server(f"--memory-limit={LIMIT}", admin=LOGIN))
+        flags = (f"--memory-limit={LIMIT}", f"--drain-timeout={2 * TIMEOUT_SECONDS}s")
+        broker = self.enterContext(Server(*flags, admin=LOGIN))
 
         def connect():
             url = f"amqp://{':'.join(LOGIN)}@{broker.addresses['amqp']}/?heartbeat=0"
@@ -293,7 +294,7 @@ class StoppingBroker(unittest.TestCase):
         def count(channel, queue):
             return channel.queue_declare(queue, durable=True).method.message_count
 
-        app, queues = connect(), [f"shop-{number}" for number in range(QUEUES)]
+        app, queues = connect(), [f"shop-{number}" for number in range(20)]
         for queue in queues:
             count(app, queue)
             app.queue_bind(queue, "amq.fanout")
@@ -301,7 +302,7 @@ class StoppingBroker(unittest.TestCase):
         eventually("the fanout has begun", lambda: any(count(app, it) for it in queues))
         broker.restart()
         app = connect()
-        self.assertEqual([count(app, queue) for queue in queues], [1] * QUEUES)
+        self.assertEqual([count(app, queue) for queue in queues], [1] * len(queues))
 
 
 class ThreeBrokers(OneBroker):
