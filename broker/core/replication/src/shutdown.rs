@@ -24,15 +24,19 @@ impl Replica {
         knows_it && !is_recorded && self.connected && !self.other_replicas(state).is_empty()
     }
 
+    /// Whether no other broker has a replica, so that none could succeed this one.
+    #[must_use]
+    pub fn is_only_replica(&self) -> bool {
+        self.state().is_some_and(|(state, _)| self.other_replicas(state).is_empty())
+    }
+
     pub(crate) fn shut_down(
         &mut self,
         now: Instant,
         committed: Committed,
         effects: &mut Vec<Effect>,
     ) {
-        let is_only_replica =
-            self.state().is_some_and(|(state, _)| self.other_replicas(state).is_empty());
-        if is_only_replica {
+        if self.is_only_replica() {
             return;
         }
         self.is_shutting_down = true;

@@ -25,7 +25,7 @@ impl LastFanouts<'_> {
     }
 
     /// Waits for the fanouts that have begun. A leader that hands its queue over accepts nothing
-    /// more, even if it finds no successor.
+    /// more, even if its followers stop too.
     pub async fn finish_begun(mut self) {
         self.copies.begin_stop();
         while self.copies.awaited_fanouts() > 0 && self.may_go_on() {

@@ -221,7 +221,12 @@ impl Shard {
             ShardInput::HandOver { begin, reply } => {
                 if begin {
                     self.context.draining = true;
-                    self.for_each_queue(|queue, ctx| queue.hand_over(ctx, Event::HandOver));
+                    // An only replica still stores the last publishes of the closing connections.
+                    self.for_each_queue(|queue, ctx| {
+                        if !queue.log().replica().is_only_replica() {
+                            queue.hand_over(ctx, Event::HandOver);
+                        }
+                    });
                 }
                 send_reply(
                     reply,

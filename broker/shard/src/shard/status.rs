@@ -34,6 +34,9 @@ impl Shard {
     pub(super) fn record_final_offsets(&mut self) -> usize {
         let mut owed = 0;
         self.for_each_queue(|queue, ctx| {
+            if queue.log().replica().is_only_replica() {
+                queue.hand_over(ctx, Event::HandOver);
+            }
             let committed = queue.log().commit_position(ctx);
             queue.step(ctx, Event::ShutDown(committed));
             owed += usize::from(queue.log().replica().owes_final_offset());

@@ -92,7 +92,8 @@ impl WorkQueue {
     ) {
         self.held_attaches.remove(key);
         self.barriers.remove_pull(key);
-        if !log.may_append() {
+        // The stop of a queue's leader must not count as a failed attempt.
+        if !log.may_append() || ctx.draining {
             return self.hold_detach(key);
         }
         self.finish_line(log, ctx, key);
