@@ -4,7 +4,7 @@
 //!
 //! *Invariant:* the copies of a publish are no larger than the publish, plus what it has got from a
 //! budget that all fanouts share. So a fanout advances by at least one queue at a time. A publish's
-//! own copy waits only in a full broker, and only for copies that leaders have been sent.
+//! own copy waits only for copies that leaders have been sent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -114,14 +114,17 @@ impl Copies {
         Some(CopyCharge(Some(charged)))
     }
 
-    /// The publishes that have waited for a queue would otherwise all be copied when it is back.
+    /// The publishes that have waited for a queue would otherwise all be copied when it is back. A
+    /// message that fills the share alone always goes alone, because its leader may get one from
+    /// every broker.
     fn fits_own(&self, bytes: u64) -> bool {
         let memory = &self.metrics.memory;
         let (all, large) = (memory.copies.own.get(), memory.copies.large.get());
         let of_its_size =
             if bytes > LARGE_MESSAGE_BYTES { large } else { all.saturating_sub(large) };
-        memory.total_limit().is_none_or(|limit| of_its_size < limit / 100 * SENT_COPIES_PERCENT)
-            || !is_at_reserve_with(&self.metrics, all + bytes)
+        let Some(limit) = memory.total_limit() else { return true };
+        let share = limit / 100 * SENT_COPIES_PERCENT;
+        of_its_size < share || bytes < share && !is_at_reserve_with(&self.metrics, all + bytes)
     }
 
     /// Large copies leave a quarter of the budget to smaller ones.
@@ -220,6 +223,7 @@ mod tests {
         let send = |bytes| Vec::from_iter((0..20).flat_map(|_| take_all(&metrics, bytes, 1)));
         metrics.publish_bytes_in_flight.set(40 * MIB);
         assert_eq!(send(MIB).len(), 20);
+        assert_eq!(send(16 * MIB).len(), 1);
         metrics.publish_bytes_in_flight.set(75 * MIB);
         let large = send(MIB);
         assert_eq!((large.len(), send(MIB / 8).len()), (10, 20));
