@@ -191,5 +191,6 @@ fn welcome() -> Welcome {
         keyed: true,
         schedules: true,
         steps: true,
+        allowances: false,
     }
 }

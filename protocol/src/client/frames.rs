@@ -227,6 +227,8 @@ pub struct Welcome {
     pub schedules: bool,
     /// Whether the broker knows [`ClientFrame::Step`].
     pub steps: bool,
+    /// Whether the broker knows [`RelayRequest::Allow`](super::RelayRequest::Allow).
+    pub allowances: bool,
 }
 
 /// Messages with the same exchange and consecutive sequence numbers. They also share the routing

@@ -29,6 +29,14 @@ wire_table! {
             /// The new limits.
             flow: Flow,
         } = 91;
+        /// Bounds the deliveries of the whole connection. Answered with `Done` only if a delivery
+        /// has to wait before the next such request.
+        Allow {
+            /// No delivery above 64 KiB starts once the connection has carried this many bytes.
+            large_total: u64,
+            /// The same for smaller deliveries.
+            small_total: u64,
+        } = 240;
         /// Counts a queue's messages and consumers. Answered with `RelayCounts`.
         Counts {
             /// The queue.

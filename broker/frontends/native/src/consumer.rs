@@ -222,9 +222,11 @@ impl ClientConsumer {
         }
     }
 
-    /// Asks for the broker's permit to read `bytes`. Without it, the consumer is resumed later.
+    /// Asks whether this broker, and one that relays for the client, have memory for `bytes`. If
+    /// not, the consumer is resumed later.
     pub fn take_permit(&self, bytes: u64) -> bool {
-        self.service.metrics.memory.permit_delivery((self, &self.weak_self), bytes)
+        self.outbox.is_allowed(|| self.weak_self.upgrade(), bytes)
+            && self.service.metrics.memory.permit_delivery((self, &self.weak_self), bytes)
     }
 
     fn take_attach_request(&self) -> Option<RequestId> {
@@ -305,6 +307,10 @@ impl ConsumerSink for ClientConsumer {
     fn has_capacity(&self) -> bool {
         self.gate.get().is_none_or(|gate| gate.admits(|| true))
             && self.weak_self.upgrade().is_some_and(|outlet| self.outbox.has_capacity_for(outlet))
+    }
+
+    fn is_short_of_memory(&self) -> bool {
+        self.outbox.refuses_large_deliveries()
     }
 
     fn permit_cached(&self, bytes: u64) -> bool {

@@ -300,6 +300,7 @@ fn welcome(service: &Service, version: u16, proof: Option<LoginData>) -> Welcome
         keyed: true,
         schedules: true,
         steps: true,
+        allowances: true,
     }
 }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bellwether_admission::AdmittedRequest;
 use bellwether_protocol::client::{
-    AccountRequest, AmqpRequest, AttachConsumerWith, BrokerFrame, ConsumerTerms, Request, Response,
+    AccountRequest, AmqpRequest, AttachConsumerWith, BrokerFrame, ConsumerTerms, RelayRequest,
+    Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::RequestId;
@@ -65,6 +66,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 let refused =
                     self.admission.permit("read credentials", &"", Err(credentials_need_tls()));
                 self.answer(id, refused.map(|()| Response::Done).map_err(ErrorBody::from));
+            }
+            // Its sender would not repeat it, and deliveries would wait for good.
+            Request::Relay(allow @ RelayRequest::Allow { .. }) => {
+                self.handle_relay_request(id, allow).await;
             }
             _ if self.open_requests() >= self.service.limits.requests_in_flight_max => {
                 let text = format!(

@@ -446,6 +446,10 @@ pub trait ConsumerSink: Send + Sync {
     fn has_capacity(&self) -> bool {
         true
     }
+    /// Whether the broker that relays for the client can take only small deliveries.
+    fn is_short_of_memory(&self) -> bool {
+        false
+    }
     /// Whether the broker has memory for a delivery of cached messages of `bytes` each. If not,
     /// delivery pauses until [`ShardInput::Drained`].
     fn permit_cached(&self, _bytes: u64) -> bool {

@@ -26,7 +26,7 @@ pub use intake::{
     LARGE_MESSAGE_BYTES, SENT_PUBLISH_WEIGHT, SMALL_MESSAGE_BYTES_MAX, is_near_reserve,
 };
 pub use monitor::{Sources, watch};
-pub use permits::{PermitWaiter, PlaceInLine};
+pub use permits::{DeliverySize, PermitWaiter, PlaceInLine};
 pub use spare::{SHRINK_INTERVAL, SPARE_ENTRIES_MAX, free_if_large};
 pub use stalled::ClientOutput;
 pub use system::{MachineMemory, machine_memory};

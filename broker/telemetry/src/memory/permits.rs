@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::{KIB, Memory, Pool};
 use crate::metrics::Gauge;
@@ -25,10 +24,6 @@ const EXPECTED_BYTES_MIN: u64 = 16 * KIB;
 
 /// How often free memory is looked for while anyone waits. Releasing memory then costs no wake-up.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
-
-/// The longest that one delivery holds up a relay connection. Stalled clients are closed sooner,
-/// and the other broker gives the connection up only later.
-const RELAY_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// A consumer that can wait for a permit.
 pub trait PermitWaiter: Send + Sync {
@@ -44,8 +39,9 @@ pub struct PlaceInLine {
     is_called: AtomicBool,
 }
 
-#[derive(Clone, Copy)]
-enum Size {
+/// The classes of deliveries, each with a ceiling and a line of its own.
+#[derive(Clone, Copy, Debug)]
+pub enum DeliverySize {
     Large,
     Small,
 }
@@ -82,7 +78,7 @@ impl Memory {
         (consumer, weak): (&W, &Weak<W>),
         bytes: u64,
     ) -> bool {
-        let (size, place) = (Size::of(bytes), consumer.place());
+        let (size, place) = (DeliverySize::of(bytes), consumer.place());
         let line = &self.permits.lines[size as usize];
         let is_called = place.is_called.load(Ordering::Acquire)
             && place.is_called.swap(false, Ordering::AcqRel);
@@ -96,17 +92,17 @@ impl Memory {
         false
     }
 
-    /// Waits until a delivery of `bytes` from another broker fits. What this broker relays to
-    /// others does not count, or two brokers could wait for each other.
-    pub async fn admit_relayed(&self, bytes: u64) {
-        let held = || self.held(Pool::Outboxes).get().saturating_sub(self.permits.relayed.get());
-        let mut since = None;
-        while held() >= self.ceiling(Size::of(bytes))
-            && since.get_or_insert_with(Instant::now).elapsed() < RELAY_STALL_MAX
-        {
-            self.permits.has_waited.store(true, Ordering::Relaxed);
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
+    /// The room for deliveries from other brokers. What this broker relays to others does not
+    /// count, or two brokers could wait for each other.
+    #[must_use]
+    pub fn headroom_for_relayed(&self, size: DeliverySize) -> u64 {
+        let held = self.held(Pool::Outboxes).get().saturating_sub(self.permits.relayed.get());
+        self.ceiling(size).saturating_sub(held)
+    }
+
+    /// Notes that a delivery waits for memory, here or at another broker.
+    pub fn note_waiting_delivery(&self) {
+        self.permits.has_waited.store(true, Ordering::Relaxed);
     }
 
     /// Calls waiting consumers as memory becomes free. Never returns.
@@ -114,7 +110,7 @@ impl Memory {
         loop {
             self.permits.joined.notified().await;
             while self.waiting_consumers() > 0 {
-                self.permits.has_waited.store(true, Ordering::Relaxed);
+                self.note_waiting_delivery();
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 self.call_waiting_consumers();
             }
@@ -123,7 +119,7 @@ impl Memory {
 
     /// Resumes as many consumers as the free memory can serve.
     pub fn call_waiting_consumers(&self) {
-        for size in [Size::Large, Size::Small] {
+        for size in DeliverySize::ALL {
             let mut headroom = self.headroom(size);
             while headroom > 0
                 && let Some((consumer, bytes)) = self.permits.lines[size as usize].pop()
@@ -144,27 +140,31 @@ impl Memory {
     /// Whether unread output has kept a delivery waiting since the last call.
     pub(super) fn take_delivery_pressure(&self) -> bool {
         self.permits.has_waited.swap(false, Ordering::Relaxed)
-            && self.held(Pool::Outboxes).get() >= self.ceiling(Size::Large)
+            && self.held(Pool::Outboxes).get() >= self.ceiling(DeliverySize::Large)
     }
 
-    fn headroom(&self, size: Size) -> u64 {
+    fn headroom(&self, size: DeliverySize) -> u64 {
         let used = self.held(Pool::Outboxes).get() + self.permits.reading.get();
         self.ceiling(size).saturating_sub(used)
     }
 
     /// Reply queues and idle write buffers may fill the pool to its limit for good, so both
     /// ceilings lie above it. They leave room for a full cache and for the consumers themselves.
-    fn ceiling(&self, size: Size) -> u64 {
+    fn ceiling(&self, size: DeliverySize) -> u64 {
         self.limit_of(Pool::Outboxes).map_or(u64::MAX, |limit| match size {
-            Size::Large => limit / 3 * 4,
-            Size::Small => limit / 3 * 5,
+            DeliverySize::Large => limit / 3 * 4,
+            DeliverySize::Small => limit / 3 * 5,
         })
     }
 }
 
-impl Size {
-    fn of(bytes: u64) -> Size {
-        if bytes <= SMALL_BYTES_MAX { Size::Small } else { Size::Large }
+impl DeliverySize {
+    /// Each is at the index of its number.
+    pub const ALL: [DeliverySize; 2] = [DeliverySize::Large, DeliverySize::Small];
+
+    #[must_use]
+    pub fn of(bytes: u64) -> DeliverySize {
+        if bytes <= SMALL_BYTES_MAX { DeliverySize::Small } else { DeliverySize::Large }
     }
 }
 
@@ -256,13 +256,11 @@ mod tests {
         assert_eq!([call(), call(), call()], [[2, 1, 0], [2, 1, 1], [2, 1, 1]]);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_connection_waits_a_bounded_time_and_never_for_other_connections() {
-        let (memory, started) = (holding(20 * MIB), Instant::now());
-        memory.admit_relayed(MIB).await;
-        assert_eq!((started.elapsed(), memory.take_delivery_pressure()), (RELAY_STALL_MAX, true));
-        memory.permits.relayed.set(1);
-        memory.admit_relayed(MIB).await;
-        assert_eq!((started.elapsed(), memory.take_delivery_pressure()), (RELAY_STALL_MAX, false));
+    #[test]
+    fn deliveries_for_other_brokers_take_no_room_from_theirs() {
+        let memory = holding(20 * MIB);
+        assert_eq!(memory.headroom_for_relayed(DeliverySize::Large), 0);
+        memory.permits.relayed.set(20 * MIB);
+        assert!(memory.headroom_for_relayed(DeliverySize::Large) > 19 * MIB);
     }
 }

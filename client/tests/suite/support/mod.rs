@@ -128,6 +128,7 @@ impl FakeBroker {
             keyed: true,
             schedules: true,
             steps: true,
+            allowances: false,
         }
     }
 }

@@ -91,6 +91,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 keyed: false,
                 schedules: false,
                 steps: false,
+                allowances: false,
             }),
         ),
         (
@@ -107,6 +108,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 keyed: true,
                 schedules: false,
                 steps: false,
+                allowances: false,
             }),
         ),
         (
@@ -123,6 +125,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 keyed: true,
                 schedules: true,
                 steps: false,
+                allowances: false,
             }),
         ),
         (
@@ -139,6 +142,24 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 keyed: true,
                 schedules: true,
                 steps: true,
+                allowances: false,
+            }),
+        ),
+        (
+            "WelcomeWithAllowances",
+            BrokerFrame::Welcome(Welcome {
+                version: 1,
+                cluster: cluster(),
+                broker: BrokerId(1),
+                heartbeat_ms: 10_000,
+                frame_bytes_max: 16_842_752,
+                message_bytes_max: 16_777_216,
+                brokers: vec![address(1)],
+                proof: None,
+                keyed: true,
+                schedules: true,
+                steps: true,
+                allowances: true,
             }),
         ),
         (
@@ -157,6 +178,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 keyed: false,
                 schedules: false,
                 steps: false,
+                allowances: false,
             }),
         ),
         (

@@ -783,6 +783,7 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
             "ExpectReplay",
             RelayRequest::ExpectReplay { queue, client: "u".into(), cursor: name("c") },
         ),
+        ("RelayAllow", RelayRequest::Allow { large_total: 1, small_total: 2 }),
         ("RelayAnnounce", RelayRequest::Announce(Box::new(announcement))),
         ("RelayAnnounceBinding", RelayRequest::AnnounceBinding(Box::new(added))),
         (

@@ -2,6 +2,7 @@
 //! subscriptions of one virtual host. It accepts work while it is still connecting, and sends it in
 //! the order of submission. A closed connection never reopens; [`RelayConnections`] replaces it.
 
+mod allowance;
 mod socket;
 mod table;
 
@@ -70,6 +71,8 @@ enum Item {
     /// The consumer has output. The writer collects it as late as possible, so that settles merge
     /// while the socket is busy.
     Poll(ConsumerHandle, Arc<dyn RelayConsumer>),
+    /// It has no recipient, because it may never be answered.
+    Allowance(Box<RelayRequest>),
 }
 
 /// The recipient of a request's answer.
@@ -176,6 +179,11 @@ impl RelayConnection {
         }
     }
 
+    fn send_allowance(&self, request: RelayRequest) {
+        self.state().queue.push(Item::Allowance(Box::new(request)));
+        self.queued.notify_one();
+    }
+
     /// Locks the state if the connection accepts new work.
     fn admit(&self) -> Result<MutexGuard<'_, State>, ErrorBody> {
         let state = self.state();
@@ -227,7 +235,7 @@ impl State {
         let mut items = std::mem::take(&mut self.queue);
         items.retain(|item| match item {
             Item::Request(id, _) => self.pending.contains_key(id),
-            Item::Poll(..) => true,
+            Item::Poll(..) | Item::Allowance(_) => true,
         });
         items
     }

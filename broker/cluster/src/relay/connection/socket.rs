@@ -14,10 +14,12 @@ use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::{Frame, FrameCodec};
 use bellwether_telemetry::memory::{Memory, Pool};
 use bytes::{Buf, BytesMut};
+use futures::future::OptionFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::Decoder;
 
+use super::allowance::{self, Allowance};
 use super::{Item, Pending, RelayConnection};
 use crate::listener::Duplex;
 use crate::peers::PEER_MESSAGE_LIMITS;
@@ -71,6 +73,8 @@ pub(super) struct Socket {
     stream: Box<dyn Duplex>,
     reader: FrameReader,
     heartbeat: Duration,
+    /// A local leader takes this broker's permits itself.
+    needs_allowance: bool,
 }
 
 struct FrameReader {
@@ -78,6 +82,7 @@ struct FrameReader {
     buffer: BytesMut,
     silence_max: Duration,
     local: Option<DeliveryReceiver>,
+    bytes_read: u64,
 }
 
 impl Socket {
@@ -117,13 +122,14 @@ impl Socket {
         stream.flush().await?;
         let codec = FrameCodec::new(PEER_MESSAGE_LIMITS);
         let silence_max = if is_remote { SILENCE_MAX } else { Duration::MAX };
-        let mut reader = FrameReader { codec, buffer: BytesMut::new(), silence_max, local };
+        let mut reader =
+            FrameReader { codec, buffer: BytesMut::new(), silence_max, local, bytes_read: 0 };
         let BrokerFrame::Welcome(welcome) = reader.next(&mut stream).await? else {
             return Err(io::Error::other("the broker did not answer Hello with Welcome"));
         };
         let heartbeat = Duration::from_millis(u64::from(welcome.heartbeat_ms) / 2);
         let heartbeat = heartbeat.clamp(SEND_INTERVAL_MIN, SEND_INTERVAL_MAX);
-        Ok(Socket { stream, reader, heartbeat })
+        Ok(Socket { stream, reader, heartbeat, needs_allowance: is_remote && welcome.allowances })
     }
 
     /// Serves `connection` until the connection fails or is idle.
@@ -133,24 +139,27 @@ impl Socket {
         memory: &Memory,
         is_remote: bool,
     ) -> io::Result<()> {
-        let Socket { stream, mut reader, heartbeat } = self;
+        let Socket { stream, mut reader, heartbeat, needs_allowance } = self;
         let (mut input, output) = tokio::io::split(stream);
+        let allowance = needs_allowance.then(|| Allowance::new(connection, memory));
         let read = async {
             loop {
                 let mut frame = reader.next(&mut input).await?;
                 if let BrokerFrame::Deliver(deliver) = &mut frame {
-                    // A local leader has already taken this broker's permit.
-                    if is_remote {
-                        let bytes = deliver.runs.iter().map(|run| run.messages.len() as u64).sum();
-                        memory.admit_relayed(bytes).await;
-                    }
                     detach_small_runs(&mut deliver.runs, reader.local.is_some(), memory);
                 }
+                let is_answer =
+                    matches!(frame, BrokerFrame::Response { id: allowance::REQUEST_ID, .. });
                 handle_frame(connection, frame)?;
+                if let Some(allowance) = &allowance {
+                    allowance.on_frame(reader.bytes_read, is_answer);
+                }
             }
         };
+        let renew = OptionFuture::from(allowance.as_ref().map(Allowance::renew_when_free));
         tokio::select! {
             failed = read => failed,
+            Some(never) = renew => match never {},
             ended = write(connection, output, heartbeat, is_remote) => ended,
         }
     }
@@ -176,8 +185,9 @@ impl FrameReader {
             if self.buffer.capacity() < READ_BYTES / 8 {
                 self.buffer.reserve(READ_BYTES - self.buffer.len());
             }
-            if timeout(self.silence_max, input.read_buf(&mut self.buffer)).await?? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+            match timeout(self.silence_max, input.read_buf(&mut self.buffer)).await?? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                bytes => self.bytes_read += bytes as u64,
             }
         }
     }
@@ -360,6 +370,10 @@ fn encode_queued(connection: &RelayConnection, bytes: &mut BytesMut) {
         match item {
             Item::Request(id, request) => {
                 ClientFrame::Request { id, request: *request }.encode(bytes);
+            }
+            Item::Allowance(request) => {
+                let request = Request::Relay(*request);
+                ClientFrame::Request { id: allowance::REQUEST_ID, request }.encode(bytes);
             }
             Item::Poll(handle, consumer) => {
                 consumer.poll_output(&mut outputs);

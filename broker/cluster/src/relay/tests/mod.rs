@@ -168,6 +168,7 @@ impl Fixture {
             keyed: false,
             schedules: false,
             steps: false,
+            allowances: false,
         };
         far.send(BrokerFrame::Welcome(welcome)).await;
         far

@@ -121,6 +121,7 @@ impl Outbox {
         if waiting.delivery_bytes > self.delivery_bytes_max() / 2 {
             return Vec::new();
         }
+        self.resume_allowed(waiting);
         let mut resumed = std::mem::take(&mut waiting.paused_consumers);
         // The first one filled the outbox, and would do so again ahead of the others.
         let first = resumed.len().min(1);
@@ -168,12 +169,14 @@ impl Drop for PendingRead {
         self.outbox.metrics.memory.permits.reading.subtract(self.bytes as u64);
         let mut waiting = self.outbox.waiting();
         waiting.reading_bytes = waiting.reading_bytes.saturating_sub(self.bytes);
-        if waiting.reading_bytes > self.outbox.delivery_bytes_max || waiting.paused_reads.is_empty()
+        if waiting.reading_bytes <= self.outbox.delivery_bytes_max
+            && !waiting.paused_reads.is_empty()
         {
+            let mut resumable = std::mem::take(&mut waiting.paused_reads);
+            waiting.paused_consumers.append(&mut resumable);
+        } else if !waiting.allowance.has_waiting_consumers() {
             return;
         }
-        let mut resumable = std::mem::take(&mut waiting.paused_reads);
-        waiting.paused_consumers.append(&mut resumable);
         drop(waiting);
         self.outbox.arrived.notify_one();
     }

@@ -2,6 +2,7 @@
 //! Backpressure works at the source: shards pause deliveries above a byte limit, and since every
 //! other frame answers the client, the reader pauses when too many of those are unread.
 
+mod allowance;
 mod deliveries;
 
 use std::collections::VecDeque;
@@ -75,6 +76,7 @@ struct OutboxState {
     reading_bytes: usize,
     /// Consumers that wait to start a disk read.
     paused_reads: Vec<Arc<ClientConsumer>>,
+    allowance: allowance::Allowance,
     /// The reader is paused until enough frames have been written.
     reader_paused: bool,
     /// The client is idle, so the writer should release its buffer.

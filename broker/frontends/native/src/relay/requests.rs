@@ -55,6 +55,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 });
             }
             RelayRequest::Regulate { consumer, flow } => self.regulate(id, consumer, flow).await,
+            RelayRequest::Allow { large_total, small_total } => {
+                self.outbox.allow(id, [large_total, small_total]);
+            }
             RelayRequest::Requeue(requeue) => self.requeue(id, requeue, None),
             RelayRequest::Modify(requeue, change) => self.requeue(id, requeue, Some(change)),
             RelayRequest::Close { consumer, delivered } => {

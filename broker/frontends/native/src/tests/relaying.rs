@@ -232,3 +232,25 @@ async fn a_repeated_delete_spares_a_newer_queue_of_the_same_name() {
     assert!(matches!(world.answer().await, BrokerFrame::Failure { .. }));
     assert_eq!(world.test_broker.catalog.queue_named(&host(), &queue("orders")), Some(newer));
 }
+
+#[tokio::test]
+async fn large_deliveries_wait_for_an_allowance_while_small_ones_pass() {
+    let mut world = World::relay(Limits::default()).await;
+    let sink = world.attach_relayed(CONSUMER).await;
+    let allow =
+        |large_total| Request::Relay(RelayRequest::Allow { large_total, small_total: 1 << 20 });
+    let id = world.ask(allow(0)).await;
+    assert_eq!(world.done(Request::Relay(RelayRequest::CatchUp)).await, Response::Done);
+    assert!(sink.permit_cached(100) && sink.is_short_of_memory());
+    assert!(!sink.permit_cached(100_000));
+    assert_eq!(world.answer().await, BrokerFrame::Response { id, response: Response::Done });
+
+    world.ask(allow(1 << 20)).await;
+    let is_resumed = |input| matches!(input, ShardInput::Drained { .. }).then_some(());
+    world.test_broker.shard.next(is_resumed).await;
+    let read = sink.reserve_read(1 << 20).expect("it is allowed");
+    assert!(!sink.permit_cached(100), "the read has used the allowance up");
+    drop(read);
+    world.test_broker.shard.next(is_resumed).await;
+    assert!(sink.permit_cached(100_000));
+}

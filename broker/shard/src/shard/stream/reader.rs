@@ -321,7 +321,8 @@ impl Reader {
         let ranges = machine.retained_in(OffsetRange::new(from, machine.applied()), max);
         let Some(first) = ranges.first() else { return Ok(()) };
         self.next_in_log = Some(first.first);
-        let limit = if is_memory_low(ctx) { READ_BYTES_LOW_MEMORY } else { READ_BYTES_MAX };
+        let is_short = is_memory_low(ctx) || self.sink.is_short_of_memory();
+        let limit = if is_short { READ_BYTES_LOW_MEMORY } else { READ_BYTES_MAX };
         let limit = log.read_bytes_max(limit).min(self.bytes_left().try_into().unwrap_or(limit));
         match ctx.logs.read_live(log.id(), &ranges, limit) {
             ReadResult::Ready(batches) if !self.sink.permit_cached(message_bytes(&batches)) => {

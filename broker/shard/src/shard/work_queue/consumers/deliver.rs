@@ -139,7 +139,7 @@ impl Consumers {
         let Some(Delivery { range, .. }) = consumer.pending.front() else { return Ok(None) };
         let (first, many) = ([*range], consumer.ranges_to_read());
         let ranges = if many.is_empty() { &first[..] } else { &many };
-        let limit = match is_outbox_memory_full(ctx) {
+        let limit = match is_outbox_memory_full(ctx) || consumer.sink.is_short_of_memory() {
             true => DELIVER_BYTES_LOW_MEMORY,
             false => DELIVER_BYTES_MAX,
         };
