@@ -446,9 +446,8 @@ pub struct Binding {
 /// with the longest.
 pub const BINDINGS_BYTES_MAX: usize = 900_000;
 
-/// Maximum number of policies per virtual host. The preview of a change matches every name against
-/// all of them.
-pub const POLICIES_MAX: usize = 100;
+/// Maximum number of policies per virtual host. They share a document, which each change rewrites.
+pub const POLICIES_MAX: usize = 2_000;
 
 /// Maximum number of operator policies per virtual host. They share a document with its links.
 pub const OPERATOR_POLICIES_MAX: usize = 100;

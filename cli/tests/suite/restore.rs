@@ -106,7 +106,7 @@ async fn definitions_that_the_cluster_would_refuse_fail_a_dry_run_and_change_not
         ("queues", json!({"q": {"replicas": 1, "min_isr": 1, "max_length": 0}}), "max_length is 0"),
         ("exchanges", json!({"e": "direct", "z": "hash"}), "not supported"),
         ("policies", json!({"p": {"pattern": "(", "max_length": 1}}), "pattern"),
-        ("policies", Value::Object((0..101).map(policy).collect()), "101 policies"),
+        ("policies", Value::Object((0..2001).map(policy).collect()), "2001 policies"),
         ("settings", json!({"heartbeat": "20s", "queues-max": "many"}), "queues-max = many"),
     ] {
         let mut definitions = valid();

@@ -1,6 +1,7 @@
 //! Permission and policy patterns: regular expressions anchored to the whole name.
 
 mod lookaround;
+mod prefix;
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ast::Ast;
 
 use self::lookaround::{Marked, Program};
+use self::prefix::{Prefix, Rest};
 
 /// Longest pattern, in bytes.
 pub const PATTERN_BYTES_MAX: usize = 1_024;
@@ -42,11 +44,14 @@ impl InvalidPattern {
 #[derive(Clone)]
 pub struct Pattern {
     text: String,
+    /// Every matching name begins with it.
+    prefix: Box<[u8]>,
     matcher: Matcher,
 }
 
 #[derive(Clone)]
 enum Matcher {
+    AfterPrefix(Rest),
     Plain(Regex),
     WithLookaround(Arc<Program>),
 }
@@ -61,16 +66,26 @@ impl Pattern {
         if text.len() > PATTERN_BYTES_MAX {
             return Err(invalid(format!("it is longer than {PATTERN_BYTES_MAX} bytes")));
         }
-        // Compile it alone first: `a)|(b` is invalid, but inside the group below it would compile
+        // Parse it alone first: `a)|(b` is invalid, but inside the group below it would compile
         // and escape the anchors.
         let marked = Marked::parse(text).map_err(&invalid)?;
+        let anchored = format!(r"\A(?:{})\z", marked.text);
+        let syntax = regex_syntax::parse(&anchored).ok().filter(|_| !marked.has_lookaround());
+        let Prefix { bytes: prefix, rest } = syntax.as_ref().map(Prefix::of).unwrap_or_default();
+        if let Some(rest) = rest {
+            return Ok(Pattern {
+                text: text.to_owned(),
+                prefix,
+                matcher: Matcher::AfterPrefix(rest),
+            });
+        }
         compile(&marked.text).map_err(&invalid)?;
-        let whole = compile(&format!(r"\A(?:{})\z", marked.text)).map_err(&invalid)?;
+        let whole = compile(&anchored).map_err(&invalid)?;
         let matcher = match marked.has_lookaround() {
             true => Matcher::WithLookaround(Arc::new(Program::new(&marked).map_err(&invalid)?)),
             false => Matcher::Plain(whole),
         };
-        Ok(Pattern { text: text.to_owned(), matcher })
+        Ok(Pattern { text: text.to_owned(), prefix, matcher })
     }
 
     /// The syntax tree of a pattern. Each look-around appears as a named group.
@@ -97,7 +112,9 @@ impl Pattern {
     /// Whether the whole of `name` matches.
     #[must_use]
     pub fn permits(&self, name: &str) -> bool {
+        let Some(rest) = name.as_bytes().strip_prefix(&*self.prefix) else { return false };
         match &self.matcher {
+            Matcher::AfterPrefix(expected) => expected.matches(rest),
             Matcher::Plain(whole) => whole.is_match(name.as_bytes()),
             Matcher::WithLookaround(program) => program.matches(name),
         }
@@ -154,6 +171,25 @@ mod tests {
         assert!(permits("a|b", "b") && !permits("a|b", "ab") && !permits("a|b", "bx"));
         assert!(permits(".*", "") && permits(".*", "ünter/orders"));
         assert!(permits("(?m)^a$", "a") && !permits("(?m)^a$", "a\nb"));
+    }
+
+    #[test]
+    fn a_literal_start_matches_as_the_regular_expression_does() {
+        let parts = ["", "a", "ü", "^", "$", ".*", "(b)", "a|b", "b?", "(?i)"];
+        let names = ["", "a", "A", "ab", "ba", "aa", "a\n", "\na", "a\nb", "üa", "aüb"];
+        for number in 0..parts.len().pow(3) {
+            let [one, two, three] = [1, 10, 100].map(|digit| parts[number / digit % parts.len()]);
+            for text in [format!("{one}{two}{three}"), format!(".*(?:{one}{two}{three}).*")] {
+                let (pattern, whole) = (Pattern::new(&text), compile(&format!(r"\A(?:{text})\z")));
+                let (pattern, whole) = (pattern.unwrap(), whole.unwrap());
+                for name in names {
+                    let expected = whole.is_match(name.as_bytes());
+                    assert_eq!(pattern.permits(name), expected, "{text} on {name:?}");
+                }
+            }
+        }
+        let imported = Pattern::new(r".*(?:^orders\.).*").unwrap();
+        assert!(matches!(imported.matcher, Matcher::AfterPrefix(Rest::AnyText)));
     }
 
     #[test]

@@ -96,7 +96,10 @@ impl Edit<'_> {
             if self.rule.is_operators { Vec::new() } else { client.exchanges().await? };
         let mut preview = Preview::default();
         let mut changes: BTreeMap<Change<'_>, Vec<String>> = BTreeMap::new();
-        for queue in &situation.queues {
+        let replaced = situation.rules.iter().find(|old| self.rule.replaces(old));
+        let edited = || replaced.into_iter().chain([self.rule]);
+        let is_named = |name: &str| edited().any(|rule| rule.names(name));
+        for queue in situation.queues.iter().filter(|it| is_named(it.summary.name.as_str())) {
             let matches = |rule: &Rule| rule.matches(queue.into());
             let change = self.change_of(&matches, &mut preview);
             let gets_it = winner(&self.after, self.rule.is_operators, matches)
@@ -113,7 +116,8 @@ impl Edit<'_> {
                 changes.entry(change).or_default().push(format!("queue {}", queue.summary.name));
             }
         }
-        for name in exchanges.iter().map(|it| &it.name).filter(|name| !name.is_default()) {
+        let exchanges = exchanges.iter().map(|it| &it.name).filter(|name| !name.is_default());
+        for name in exchanges.filter(|name| is_named(name.as_str())) {
             let matches = |rule: &Rule| rule.matches_exchange(name.as_str());
             if let Some(change) = self.change_of(&matches, &mut preview) {
                 changes.entry(change).or_default().push(format!("exchange {name}"));
@@ -124,9 +128,7 @@ impl Edit<'_> {
             preview.remarks.push(format!("this replaces {noun} {name}, which also set {keys}"));
         }
         preview.remarks.extend(changes.iter().map(|(change, names)| self.describe(change, names)));
-        let replaced = situation.rules.iter().find(|old| self.rule.replaces(old));
-        let ends_staging =
-            |queue: &str| replaced.into_iter().chain([self.rule]).any(|it| it.unstages(queue));
+        let ends_staging = |queue: &str| edited().any(|rule| rule.unstages(queue));
         let limits = situation.changes(&self.after, ends_staging);
         preview.loss = Loss::estimate(client, &limits, &Additions::default()).await?;
         Ok(preview)

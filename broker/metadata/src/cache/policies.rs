@@ -45,8 +45,8 @@ impl CompiledPolicy {
     }
 }
 
-/// The names whose options a change can affect. Matching every queue against every policy would
-/// hold the cache's lock for long.
+/// The names whose options a change can affect. Matching every queue against a thousand policies
+/// would hold the cache's lock for long.
 pub enum Affected {
     All,
     Matching(Vec<Arc<Pattern>>),

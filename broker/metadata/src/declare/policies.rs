@@ -30,6 +30,9 @@ use crate::report::changes::policy_set;
 /// Longest source of a policy, in bytes. All policies of a virtual host share one document.
 const SOURCE_BYTES_MAX: usize = 4_096;
 
+/// The size beyond which that document may not grow: one write, minus the write's other steps.
+const DOCUMENT_BYTES_MAX: usize = 900_000;
+
 /// Validates and normalizes a policy.
 pub(super) fn checked(details: impl Into<PolicyDetails>) -> Result<PolicyDetails, ErrorBody> {
     let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
@@ -101,7 +104,16 @@ impl Change {
         let mut record = read(present).map_err(|error| exchanges::unreadable(&error))?;
         let has_unstaged = self.unstage(&mut record);
         let outcome = self.apply(&mut record)?.or(has_unstaged.then_some(PutOutcome::Updated));
-        Ok(outcome.map(|outcome| (replace(&path, present, record.to_bytes()), outcome)))
+        let Some(outcome) = outcome else { return Ok(None) };
+        let bytes = record.to_bytes();
+        if bytes.len() > DOCUMENT_BYTES_MAX.max(present.map_or(0, |it| it.bytes.len())) {
+            let text = format!(
+                "the policies of this virtual host would exceed {DOCUMENT_BYTES_MAX} bytes; delete \
+                 some, or use one pattern for several names"
+            );
+            return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
+        }
+        Ok(Some((replace(&path, present, bytes), outcome)))
     }
 
     fn name(&self) -> &PolicyName {

@@ -67,8 +67,10 @@ impl Situation {
     ) -> Vec<QueueChange<'_>> {
         let mut changes = Vec::new();
         for queue in &self.queues {
-            let mut before = DropLimits::of(queue.into(), &self.rules);
-            let mut after = DropLimits::of(queue.into(), rules);
+            let [mut before, mut after] = [&self.rules[..], rules].map(|all| {
+                let naming = all.iter().filter(|rule| rule.names(queue.summary.name.as_str()));
+                DropLimits::of(queue.into(), &Vec::from_iter(naming.cloned()))
+            });
             if queue.ignored.iter().any(|it| it.name == PolicyBatch::IGNORED_WHILE_STAGED) {
                 before = before.suspended();
                 if !ends_staging(queue.summary.name.as_str()) {

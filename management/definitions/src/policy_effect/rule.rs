@@ -72,6 +72,11 @@ impl Rule {
         (Reverse(self.priority), &self.name)
     }
 
+    /// Whether its pattern matches, whatever it applies to.
+    pub fn names(&self, name: &str) -> bool {
+        self.pattern.permits(name)
+    }
+
     pub fn matches_exchange(&self, name: &str) -> bool {
         self.for_exchanges && self.pattern.permits(name)
     }

@@ -1,5 +1,6 @@
 //! The effect of policies, and policy changes on running brokers.
 
+use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::client::{ExchangeKind, Overflow, Response, RetryDelays};
 use bellwether_protocol::ids::QueueId;
@@ -124,6 +125,26 @@ fn a_change_affects_only_the_names_that_its_old_or_new_pattern_matches() {
     assert!(policies.replace(&host(), record("a")).includes("c"));
     let affected = policies.replace(&host(), record("b"));
     assert_eq!(["a", "b", "c"].map(|name| affected.includes(name)), [true, true, false]);
+}
+
+#[test]
+fn a_virtual_host_takes_a_policy_for_each_of_a_thousand_services_until_its_document_is_full() {
+    let service = |number: usize, source_bytes: usize| {
+        let name = format!("service-{number:04}");
+        let mut details = PolicyDetails::from(policy(&name, &name, 0, at_most(5)));
+        details.source = Some("s".repeat(source_bytes));
+        details
+    };
+    let add_to = |count: usize, source_bytes: usize| {
+        let policies = (0..count).map(|number| service(number, source_bytes)).collect();
+        let bytes = PoliciesRecord { policies, ..PoliciesRecord::default() }.to_bytes();
+        let present = Document { bytes, version: Version(0), own_ephemeral: false };
+        let change = Change::Set(Box::new(service(count, source_bytes)));
+        change.to_write(paths::policies(&host()), Some(&present)).map(drop).map_err(|it| it.code)
+    };
+    assert_eq!(add_to(1_000, 500), Ok(()));
+    assert_eq!(add_to(1_000, 1_000), Err(ErrorCode::LimitReached));
+    assert_eq!(add_to(POLICIES_MAX, 0), Err(ErrorCode::LimitReached));
 }
 
 impl TestBroker {
