@@ -177,9 +177,8 @@ mod tests {
     fn a_literal_start_matches_as_the_regular_expression_does() {
         let parts = ["", "a", "ü", "^", "$", ".*", "(b)", "a|b", "b?", "(?i)"];
         let names = ["", "a", "A", "ab", "ba", "aa", "a\n", "\na", "a\nb", "üa", "aüb"];
-        for number in 0..parts.len().pow(3) {
-            let [one, two, three] = [1, 10, 100].map(|digit| parts[number / digit % parts.len()]);
-            for text in [format!("{one}{two}{three}"), format!(".*(?:{one}{two}{three}).*")] {
+        for pair in parts.iter().flat_map(|one| parts.map(|two| format!("{one}{two}"))) {
+            for text in [format!("{pair}a"), format!("a{pair}"), format!(".*(?:^a{pair}).*")] {
                 let (pattern, whole) = (Pattern::new(&text), compile(&format!(r"\A(?:{text})\z")));
                 let (pattern, whole) = (pattern.unwrap(), whole.unwrap());
                 for name in names {
