@@ -326,6 +326,7 @@ if [ "$tier" = full ]; then
         mqtt::topic_log:: mqtt::wills::
     step "MQTT backlogs of gigabytes" run_ignored mqtt::backlogs::three
     step "A day of history" env SLOW_TESTS=1 integration-tests/end-to-end/run.sh test_day_history
+    step "Ageing" env SLOW_TESTS=1 integration-tests/end-to-end/run.sh test_ageing
     step "Tasks after churn" env SLOW_TESTS=1 integration-tests/end-to-end/run.sh test_churn
     if command -v micromamba >/dev/null; then
         step "Moving from a real RabbitMQ" move_from_rabbitmq

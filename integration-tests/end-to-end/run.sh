@@ -88,9 +88,9 @@ run_module() {
 export -f qualified run_tests run_module
 
 # The longest modules start first, so that none of them runs alone at the end.
-longest=(test_ageing test_tenant_storage test_message_loss test_backups test_rules
-    test_web_ui_cluster test_churn test_web_ui test_topologies test_sign_in test_failover_page
-    test_links test_backups_with_links test_stream_migration test_full_tenants test_releases)
+longest=(test_web_ui test_rules test_topologies test_message_loss test_backups test_releases
+    test_memory_limit test_tenant_storage test_backups_with_links test_web_ui_cluster test_sign_in
+    test_links test_churn test_failover_page test_stream_migration test_full_tenants)
 modules() {
     printf '%s\n' "${longest[@]}"
     basename --suffix=.py tests/*/test_*.py

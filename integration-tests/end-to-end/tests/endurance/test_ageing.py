@@ -1,5 +1,6 @@
 """The short form of `run.sh --ageing`."""
 
+import os
 import unittest
 from contextlib import ExitStack
 
@@ -10,6 +11,7 @@ from harness.churn.cluster import Cluster
 
 
 class Ageing(unittest.TestCase):
+    @unittest.skipUnless(os.environ.get("SLOW_TESTS"), "only with ./test.sh --full")
     def test_nothing_keeps_rising_under_quiet_traffic_or_churn(self):
         cleanup = self.enterContext(ExitStack())
         cluster = Cluster(cleanup, EXACT_ALLOCATOR)
