@@ -249,8 +249,11 @@ pub struct QueueBehavior {
     pub consumer_timeout_ms: Option<u64>,
     /// The delay after a message's first failure, or 0. Each further failure adds as much.
     pub failed_delay_ms: u64,
-    /// The longest delay after a failure.
-    pub failed_delay_ms_max: u64,
+    /// The longest delay.
+    pub delay_ms_max: u64,
+    /// Makes the delays of both causes grow exponentially instead.
+    pub delay_factor_percent: Option<u32>,
+    pub delay_jitter_percent: u8,
     /// The delay after `basic.nack`, or 0.
     pub returned_delay_ms: u64,
     /// The byte limit also counts the messages that were enqueued before it was set.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_amqp::options::{OVERRIDDEN_PREFIX, key};
+use bellwether_amqp::options::{Kind, OVERRIDDEN_PREFIX, Spec, key};
 use bellwether_client::admin::{Placement, PlacementChange, TaintNote};
 use bellwether_client::stats::{DeduplicationStats, QueueStats};
 use bellwether_client::{
@@ -22,7 +22,7 @@ use crate::outcome::Failure;
 use crate::values::DurationArg;
 
 /// The options in effect that the native options lack, with the labels of their rows.
-const FURTHER_OPTIONS: [(&str, &str); 10] = [
+const FURTHER_OPTIONS: [(&str, &str); 12] = [
     (key::GROUP_BY, "grouped by"),
     (key::IGNORE_PRIORITIES, "ignores priorities"),
     (key::DEAD_LETTER_STRATEGY, "dead-letter strategy"),
@@ -30,6 +30,8 @@ const FURTHER_OPTIONS: [(&str, &str); 10] = [
     (key::RETRY_TYPE, "delayed retry"),
     (key::RETRY_MIN, "delayed retry min"),
     (key::RETRY_MAX, "delayed retry max"),
+    (key::RETRY_FACTOR, "delayed retry factor"),
+    (key::RETRY_JITTER, "delayed retry jitter"),
     (key::DEDUPLICATE_BY, "deduplicated by"),
     (key::DEDUPLICATION_HEADER, "deduplication header"),
     (key::CACHE_TTL, "cache TTL"),
@@ -102,9 +104,11 @@ fn deduplication_stats(stats: &Stats) -> Option<DeduplicationStats> {
 fn further_rows(stats: &Stats) -> Vec<(&'static str, String)> {
     let effective = effective_options(stats);
     let options = FURTHER_OPTIONS.into_iter().filter_map(|(key, label)| {
-        let duration = effective[key].as_u64().map(|ms| DurationArg::from_millis(ms).to_string());
-        let flag = effective[key].as_bool().map(|flag| flag.to_string());
-        let value = duration.or(flag).or(effective[key].as_str().map(str::to_owned))?;
+        let value = match (Spec::of_key(key)?.kind, effective.get(key)?) {
+            (Kind::Count(..), ms) => DurationArg::from_millis(ms.as_u64()?).to_string(),
+            (_, Value::String(text)) => text.clone(),
+            (_, other) => other.to_string(),
+        };
         let scope = if key == key::CONSUMER_TIMEOUT { CONSUMER_TIMEOUT_SCOPE } else { "" };
         Some((label, value + scope))
     });

@@ -1,12 +1,12 @@
 //! Queue option flags shared by `queue declare` and `policy set`: TTL, length and delivery limits,
 //! priorities, retry delays and dead-lettering.
 
+use bellwether_amqp::options::DEFAULT_RETRIES;
 use bellwether_client::{
     DeadLetters, ExchangeName, Overflow, QueueLimits, RetryDelays, RoutingKey,
 };
 use bellwether_protocol::message::PRIORITY_MAX;
 use clap::{Args, ValueEnum};
-use serde_json::{Value, json};
 
 use crate::values::{ByteSize, DurationArg};
 
@@ -93,9 +93,6 @@ struct RetryArgs {
     retry_delay_max: Option<DurationArg>,
 }
 
-/// Default of `--retry-delay-max`: ten minutes.
-const RETRY_DELAY_MAX_MS: u64 = 600_000;
-
 impl RetryArgs {
     fn delays(&self) -> Option<RetryDelays> {
         let first_ms = self.retry_delay?.as_millis();
@@ -105,7 +102,7 @@ impl RetryArgs {
             jitter_percent: (self.retry_jitter * 100.0).round() as u8,
             most_ms: self
                 .retry_delay_max
-                .map_or(RETRY_DELAY_MAX_MS.max(first_ms), DurationArg::as_millis),
+                .map_or(DEFAULT_RETRIES.most_ms.max(first_ms), DurationArg::as_millis),
         })
     }
 }
@@ -144,11 +141,4 @@ impl From<OnOverflow> for Overflow {
             OnOverflow::RejectPublish => Overflow::RejectPublish,
         }
     }
-}
-
-pub fn retries_json(delays: RetryDelays) -> Value {
-    let RetryDelays { first_ms, factor_percent, jitter_percent, most_ms } = delays;
-    json!({
-        "first_ms": first_ms, "factor_percent": factor_percent, "jitter_percent": jitter_percent, "most_ms": most_ms,
-    })
 }

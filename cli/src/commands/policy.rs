@@ -1,6 +1,7 @@
 //! `bellwether policy`: manages policies, which apply options to queues and exchanges by name
 //! pattern.
 
+use bellwether_amqp::options::{further_keys, key, retries_json, set_further_keys};
 use bellwether_client::admin::{PolicyDetails, Put};
 use bellwether_client::{Client, ExchangeName, Policy, PolicyName, PolicyOptions, RoutingKey};
 use bellwether_coordinator::users::Pattern;
@@ -14,7 +15,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
 use super::deduplication::DeduplicationArgs;
-use super::limits::{LimitArgs, retries_json};
+use super::limits::LimitArgs;
 use super::patterns::warn_if_misread;
 use super::policy_change::{Consent, PolicyChange};
 use super::stream::partitioned::partition_pattern;
@@ -66,6 +67,9 @@ struct SetArgs {
     priority: i16,
     #[command(flatten)]
     limits: LimitArgs,
+    /// How long a consumer may hold a message before it is requeued, such as 5m [default: unlimited]
+    #[arg(long, value_name = "TIME")]
+    consumer_timeout: Option<DurationArg>,
     /// For exchanges: the alternate exchange, which receives the messages that match no binding
     #[arg(long, value_name = "EXCHANGE")]
     alternate: Option<ExchangeName>,
@@ -108,15 +112,33 @@ impl SetArgs {
         let limits = [("max-age", json!(max_age)), ("max-length-bytes", json!(max_bytes))];
         let given = limits.into_iter().filter(|(_, value)| !value.is_null());
         keys.extend(given.map(|(key, value)| (key.to_owned(), value)));
+        keys.extend(self.further_keys()?);
         self.with_definition("streams", &keys).map(Some)
     }
 
-    /// The policy for queues, if it deduplicates. Only a definition in RabbitMQ's form can say so.
-    fn deduplicating_policy(&self) -> Result<Option<PolicyDetails>, Failure> {
-        let mut keys = self.deduplication.policy_keys()?;
-        if keys.is_empty() {
+    /// The keys that a [`Policy`] has no field for.
+    fn further_keys(&self) -> Result<Map<String, Value>, Failure> {
+        match self.consumer_timeout.map(DurationArg::as_millis) {
+            Some(0) => Err(Failure::usage("--consumer-timeout must be at least 1ms")),
+            ms => {
+                Ok(ms.map(|ms| (key::CONSUMER_TIMEOUT.to_owned(), ms.into())).into_iter().collect())
+            }
+        }
+    }
+
+    /// The policy for queues, if a [`Policy`] cannot hold it. One that deduplicates has RabbitMQ's
+    /// form, in which it covers streams too.
+    fn detailed_policy(&self) -> Result<Option<PolicyDetails>, Failure> {
+        let (mut keys, further) = (self.deduplication.policy_keys()?, self.further_keys()?);
+        if keys.is_empty() && further.is_empty() {
             return Ok(None);
         }
+        let mut native = PolicyDetails::from(self.policy());
+        if keys.is_empty() && native.policy.options.concerns_queues() {
+            set_further_keys(&mut native, &further);
+            return Ok(Some(native));
+        }
+        keys.extend(further);
         // That form lacks the first two, and the others would change which queues are affected.
         let limits = self.limits.limits();
         if limits.max_priority.is_some()
@@ -129,7 +151,7 @@ impl SetArgs {
                  --max-bytes or --delivery-limit; declare the queues with those, or use the HTTP API",
             ));
         }
-        keys.extend(definition(&self.policy().into()));
+        keys.extend(definition(&native));
         let apply_to = if self.alternate.is_some() { "all" } else { "queues" };
         self.with_definition(apply_to, &keys).map(Some)
     }
@@ -198,9 +220,9 @@ async fn set(client: &Client, mut args: SetArgs, json: bool) -> Result<(), Failu
     let names_a_stream = names_a_stream || names(true).contains(&args.pattern.as_str());
     let stream_policy = args.stream_policy(names_a_stream)?;
     let for_streams = stream_policy.is_some();
-    let details = if for_streams { stream_policy } else { args.deduplicating_policy()? };
+    let details = if for_streams { stream_policy } else { args.detailed_policy()? };
     let mut queues = names(for_streams);
-    if details.is_some() && !for_streams {
+    if details.as_ref().is_some_and(|it| it.apply_to.is_some()) && !for_streams {
         queues.extend(names(true));
     }
     if !for_streams
@@ -308,15 +330,13 @@ fn list(policies: &[PolicyDetails], json: bool) -> Result<(), Failure> {
     for details in policies {
         let policy = &details.policy;
         // The native options only approximate a policy that was set in RabbitMQ's form.
-        let given: Vec<String> = match details.source {
-            Some(_) => {
-                definition(details).iter().map(|(key, value)| format!("{key} {value}")).collect()
-            }
-            None => policy_options(&policy.options)
-                .iter()
-                .map(|(what, value)| format!("{what} {value}"))
-                .collect(),
+        let (options, keys) = match (further_keys(details), &details.source) {
+            (None, Some(_)) => (Vec::new(), definition(details)),
+            (further, _) => (policy_options(&policy.options), further.unwrap_or_default()),
         };
+        let options = options.iter().map(|(what, value)| format!("{what} {value}"));
+        let keys = keys.iter().map(|(key, value)| format!("{key} {value}"));
+        let given = Vec::from_iter(options.chain(keys));
         rows.add_row([
             policy.name.to_string(),
             policy.pattern.clone(),

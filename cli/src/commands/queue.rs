@@ -1,5 +1,6 @@
 //! `bellwether queue`: declares and binds queues, and dispatches the other queue subcommands.
 
+use bellwether_amqp::options::retries_json;
 use bellwether_client::{
     Binding, Client, ExchangeName, GroupBy, Lifetime, QueueClass, QueueName, QueueOptions,
     QueueSummary, RoutingKey,
@@ -14,7 +15,7 @@ use super::deduplication::DeduplicationArgs;
 use super::exchange;
 use super::explain;
 use super::groups::{self, GroupsArgs};
-use super::limits::{LimitArgs, retries_json};
+use super::limits::LimitArgs;
 use super::moving::{self, MoveArgs, RedriveArgs};
 use super::queue_actions::{self, Action, QueueNames};
 use super::queue_update::{self, UpdateArgs};

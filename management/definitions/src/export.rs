@@ -168,7 +168,9 @@ async fn read_sections(
 pub(crate) fn exported_policy(details: &PolicyDetails, host: &VirtualHost) -> Value {
     let mut definition = policy::definition(details);
     // RabbitMQ does not know these keys, so they travel with those that have no effect.
-    definition.remove(key::IGNORE_PRIORITIES);
+    for key in [key::IGNORE_PRIORITIES, key::RETRY_FACTOR, key::RETRY_JITTER] {
+        definition.remove(key);
+    }
     // An import would turn on the deduplication that an earlier release has ignored.
     let unset: Vec<_> =
         DEDUPLICATION_KEYS.into_iter().filter(|key| definition.remove(*key).is_none()).collect();

@@ -1,8 +1,8 @@
 //! Policies in RabbitMQ's JSON form.
 
 use bellwether_amqp::options::{
-    DEDUPLICATION_KEYS, Kind, PolicySettings, READS_DEDUPLICATION, Spec, UPSTREAM_KEYS, integer,
-    key, upstream_choice,
+    DEDUPLICATION_KEYS, Kind, PolicySettings, READS_DEDUPLICATION, Spec, UPSTREAM_KEYS,
+    further_keys, integer, key, set_further_keys, upstream_choice,
 };
 use bellwether_client::admin::{ApplyTo, PolicyDetails};
 use bellwether_client::{
@@ -75,10 +75,25 @@ fn as_native(details: &PolicyDetails, limits: &Value) -> Result<Option<PolicyDet
     let mut native = PolicyDetails::from(details.policy.clone());
     let options = &mut native.policy.options;
     options.limits = QueueLimits { max_priority, retries, ..options.limits };
-    let is_same = *options != PolicyOptions::default()
-        && details.apply_to == Some(implied_apply_to(options))
-        && definition(&native) == definition(details);
-    Ok(is_same.then_some(native))
+    let has_same_targets =
+        *options != PolicyOptions::default() && details.apply_to == Some(implied_apply_to(options));
+    let given = definition(details);
+    if options.concerns_queues() {
+        set_further_keys(&mut native, &given);
+    }
+    if has_same_targets && definition(&native) == given {
+        return Ok(Some(native));
+    }
+    let is_for_queues = !matches!(details.apply_to, Some(ApplyTo::Exchanges | ApplyTo::Streams));
+    if retries.is_some() && is_for_queues && !given.contains_key(key::RETRY_MIN) {
+        return Err(Invalid(format!(
+            "this change would drop the retry delays that the CLI or the Rust client gave the \
+             policy; add them as {} and {}, or delete the policy first",
+            key::RETRY_MIN,
+            key::RETRY_FACTOR
+        )));
+    }
+    Ok(None)
 }
 
 fn implied_apply_to(options: &PolicyOptions) -> ApplyTo {
@@ -97,7 +112,8 @@ pub fn to_json(details: &PolicyDetails, host: &VirtualHost) -> Value {
     let own_limits = LimitsJson::from(QueueLimits { max_priority, retries, ..Default::default() });
     let native = json!(apply_to.is_none().then_some(own_limits));
     let apply_to = apply_to.unwrap_or(implied_apply_to(&policy.options));
-    let source = source.as_deref().and_then(|source| serde_json::from_str(source).ok());
+    let source = source.as_deref().filter(|_| further_keys(details).is_none());
+    let source = source.and_then(|source| serde_json::from_str(source).ok());
     let mut shown: Map<String, Value> = source.unwrap_or_else(|| {
         present([
             ("pattern", pattern::from_native(&policy.pattern).into()),
@@ -242,6 +258,29 @@ mod tests {
         let mut edited = export(&native);
         edited["apply-to"] = "streams".into();
         assert_eq!(parse("p", &edited).unwrap().details.apply_to, Some(ApplyTo::Streams));
+    }
+
+    #[test]
+    fn a_native_policy_keeps_its_backoff_and_its_queues_when_a_key_is_added() {
+        let host = VirtualHost::default();
+        let body = json!({"pattern": "^a", "definition": {"delivery-limit": 3}});
+        let mut native = PolicyDetails::from(parse("p", &body).unwrap().details.policy);
+        let backoff = bellwether_client::RetryDelays {
+            first_ms: 5,
+            ..bellwether_amqp::options::DEFAULT_RETRIES
+        };
+        native.policy.options.limits.retries = Some(backoff);
+        let mut shown = to_json(&native, &host);
+        shown["definition"]["consumer-timeout"] = 9.into();
+        let edited = parse("p", &shown).unwrap().details;
+        assert_eq!((&edited.policy, edited.apply_to), (&native.policy, None));
+        assert_eq!(json!(definition(&edited)), json!({"delivery-limit": 3, "consumer-timeout": 9}));
+        assert_eq!(to_json(&edited, &host), shown);
+        let exported = crate::export::exported_policy(&edited, &host);
+        assert_eq!(parse("p", &exported).unwrap().details, edited);
+
+        shown["apply-to"] = "quorum_queues".into();
+        assert!(parse("p", &shown).unwrap_err().0.contains("would drop the retry delays"));
     }
 
     #[test]

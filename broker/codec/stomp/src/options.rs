@@ -116,7 +116,8 @@ fn argument(kind: Kind, name: &str, value: &str) -> Result<Field, Exception> {
             Field::Bool(flag(value).ok_or_else(|| invalid(name, value, "true or false"))?)
         }
         Kind::Ignored(_) => value.parse().map_or_else(|_| Field::text(value), Field::I64),
-        Kind::Choice(_)
+        Kind::Number(..)
+        | Kind::Choice(_)
         | Kind::Exchange
         | Kind::RoutingKey
         | Kind::GroupBy

@@ -182,7 +182,7 @@ pub use own_producer::OwnProducer;
 pub use producers::{PRODUCER_RETENTION_MS, PRODUCERS_MAX};
 pub use ranges::merged;
 pub use requeued::LOW_PRIORITY_MIN;
-pub use retry_delays::{DELAYS_MAX, LinearDelays};
+pub use retry_delays::{CauseDelays, DELAYS_MAX};
 pub use salvage::{LogUse, OFFSET_JUMP, Salvage, Salvaged};
 pub use schedule::SCHEDULED_MAX;
 pub use screening::{REBUILT_RETRIES_MAX, Screened, Submission};

@@ -3,7 +3,7 @@
 use bellwether_protocol::client::RetryDelays;
 
 use crate::length_limit::LengthLimit;
-use crate::retry_delays::LinearDelays;
+use crate::retry_delays::CauseDelays;
 
 /// The queue options that only the leader uses. Replicas reach the same state regardless of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct LeaderOptions {
     /// The backoff for requeued messages. `None`: redeliver at once.
     pub retries: Option<RetryDelays>,
     /// Delays by the cause of a requeue. A cause that has one does not use `retries`.
-    pub linear_delays: LinearDelays,
+    pub cause_delays: CauseDelays,
     /// The priorities from [`crate::LOW_PRIORITY_MIN`] up rank below messages without a priority.
     pub low_priorities: bool,
     /// Each group has at most one message in flight, in offset order.
@@ -46,7 +46,7 @@ impl LeaderOptions {
         length_limit: LengthLimit::UNLIMITED,
         dead_letters: false,
         retries: None,
-        linear_delays: LinearDelays::NONE,
+        cause_delays: CauseDelays::NONE,
         low_priorities: false,
         is_grouped: false,
         is_delay_queue: false,

@@ -5,7 +5,7 @@ use bellwether_protocol::client::{RequeueCause, RetryDelays};
 use bellwether_protocol::ids::OffsetRange;
 
 use crate::options::LeaderOptions;
-use crate::retry_delays::{Backoff, DELAYS_MAX, LinearDelays, schedule_retries};
+use crate::retry_delays::{Backoff, CauseDelays, DELAYS_MAX, schedule_retries};
 use crate::state::State;
 
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub(crate) struct Retries {
     /// How many times a message may be requeued.
     delivery_limit: Option<u32>,
     exponential: Option<RetryDelays>,
-    linear: LinearDelays,
+    by_cause: CauseDelays,
 }
 
 impl Retries {
@@ -22,14 +22,14 @@ impl Retries {
             true => Some(0),
             false => Some(options.delivery_limit).filter(|limit| *limit > 0),
         };
-        Retries { delivery_limit, exponential: options.retries, linear: options.linear_delays }
+        Retries { delivery_limit, exponential: options.retries, by_cause: options.cause_delays }
     }
 
     /// Whether messages return at once and without a record. A retry delay needs a record.
     pub fn is_uncounted(&self, cause: RequeueCause) -> bool {
         match cause {
             RequeueCause::Failed | RequeueCause::Returned => false,
-            RequeueCause::Unsent | RequeueCause::Released => self.linear.of(cause).is_none(),
+            RequeueCause::Unsent | RequeueCause::Released => self.by_cause.of(cause).is_none(),
         }
     }
 
@@ -56,8 +56,8 @@ impl Retries {
         state: &State,
     ) -> Record {
         let delays = match delay_ms {
-            Some(ms) => (ms > 0).then_some(Backoff::Linear { step_ms: ms, max_ms: ms }),
-            None => self.linear.of(cause).or(self.exponential.map(Backoff::Exponential)),
+            Some(ms) => (ms > 0).then_some(Backoff::fixed(ms)),
+            None => self.by_cause.of(cause).or(self.exponential.map(Backoff::Exponential)),
         };
         match delays.filter(|_| state.delays.len() < DELAYS_MAX) {
             None => Record::Requeue { ranges },

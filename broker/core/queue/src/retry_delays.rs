@@ -1,4 +1,4 @@
-//! Retry delays: linear backoff, or exponential backoff with jitter, for requeued messages, and the
+//! Retry delays: linear or exponential backoff, with optional jitter, for requeued messages, and the
 //! leader's set of messages that are waiting for a retry.
 
 use bellwether_log::DelayedRun;
@@ -22,26 +22,41 @@ const JITTER_GROUP_SIZE: u64 = 16;
 
 /// Retry delays that depend on the cause of a requeue. 0 means no delay for that cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LinearDelays {
+pub struct CauseDelays {
     /// After a failure. Each earlier requeue of the message adds as much.
     pub failed_ms: u64,
-    /// The longest delay after a failure.
-    pub failed_ms_max: u64,
+    /// The longest delay.
+    pub ms_max: u64,
     /// After a message was returned.
     pub returned_ms: u64,
+    /// Makes both delays grow exponentially instead.
+    pub factor_percent: Option<u32>,
+    /// How far a delay may vary.
+    pub jitter_percent: u8,
 }
 
-impl LinearDelays {
+impl CauseDelays {
     /// No delays.
-    pub const NONE: LinearDelays = LinearDelays { failed_ms: 0, failed_ms_max: 0, returned_ms: 0 };
+    pub const NONE: CauseDelays = CauseDelays {
+        failed_ms: 0,
+        ms_max: 0,
+        returned_ms: 0,
+        factor_percent: None,
+        jitter_percent: 0,
+    };
 
     pub(crate) fn of(self, cause: RequeueCause) -> Option<Backoff> {
-        let (step_ms, max_ms) = match cause {
-            RequeueCause::Failed => (self.failed_ms, self.failed_ms_max),
-            RequeueCause::Returned | RequeueCause::Released => (self.returned_ms, self.returned_ms),
-            RequeueCause::Unsent => (0, 0),
+        let CauseDelays { ms_max: most_ms, jitter_percent, .. } = self;
+        let first_ms = match cause {
+            RequeueCause::Failed => self.failed_ms,
+            RequeueCause::Returned | RequeueCause::Released => self.returned_ms,
+            RequeueCause::Unsent => 0,
         };
-        (step_ms > 0).then_some(Backoff::Linear { step_ms, max_ms })
+        let factor_percent = self.factor_percent.unwrap_or(100);
+        let delays = RetryDelays { first_ms, factor_percent, jitter_percent, most_ms };
+        let is_linear = self.factor_percent.is_none() && cause == RequeueCause::Failed;
+        let backoff = if is_linear { Backoff::Linear } else { Backoff::Exponential };
+        (first_ms > 0).then(|| backoff(delays))
     }
 }
 
@@ -49,25 +64,31 @@ impl LinearDelays {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Backoff {
     Exponential(RetryDelays),
-    Linear { step_ms: u64, max_ms: u64 },
+    /// Each requeue adds the first delay. The factor is not used.
+    Linear(RetryDelays),
 }
 
 impl Backoff {
+    /// The same delay for every requeue.
+    pub fn fixed(ms: u64) -> Backoff {
+        let delays =
+            RetryDelays { first_ms: ms, factor_percent: 100, jitter_percent: 0, most_ms: ms };
+        Backoff::Exponential(delays)
+    }
+
     fn delay_ms(self, returns: u32) -> u64 {
         match self {
             Backoff::Exponential(delays) => delay_ms(delays, returns),
-            Backoff::Linear { step_ms, max_ms } => {
-                step_ms.saturating_mul(u64::from(returns) + 1).min(max_ms)
+            Backoff::Linear(RetryDelays { first_ms, most_ms, .. }) => {
+                first_ms.saturating_mul(u64::from(returns) + 1).min(most_ms)
             }
         }
     }
 
     /// The delays, if they have jitter.
     fn jittered(self) -> Option<RetryDelays> {
-        match self {
-            Backoff::Exponential(delays) if delays.jitter_percent > 0 => Some(delays),
-            Backoff::Exponential(_) | Backoff::Linear { .. } => None,
-        }
+        let (Backoff::Exponential(delays) | Backoff::Linear(delays)) = self;
+        (delays.jitter_percent > 0).then_some(delays)
     }
 }
 
@@ -211,6 +232,24 @@ mod tests {
 
     const PLAIN: RetryDelays =
         RetryDelays { first_ms: 1_000, factor_percent: 200, jitter_percent: 0, most_ms: 60_000 };
+
+    #[test]
+    fn a_factor_makes_the_delays_of_both_causes_exponential() {
+        let linear =
+            CauseDelays { failed_ms: 10, ms_max: 70, returned_ms: 10, ..CauseDelays::NONE };
+        let exponential = CauseDelays { factor_percent: Some(200), ..linear };
+        for (delays, cause, expected) in [
+            (linear, RequeueCause::Failed, [10, 20, 30, 40]),
+            (linear, RequeueCause::Returned, [10; 4]),
+            (exponential, RequeueCause::Failed, [10, 20, 40, 70]),
+            (exponential, RequeueCause::Returned, [10, 20, 40, 70]),
+        ] {
+            let backoff = delays.of(cause).unwrap();
+            assert_eq!([0, 1, 2, 3].map(|returns| backoff.delay_ms(returns)), expected);
+        }
+        let jittered = CauseDelays { jitter_percent: 5, ..linear }.of(RequeueCause::Failed);
+        assert_eq!(jittered.and_then(Backoff::jittered).map(|it| it.jitter_percent), Some(5));
+    }
 
     fn range(first: u64, end: u64) -> OffsetRange {
         OffsetRange::new(Offset(first), Offset(end))

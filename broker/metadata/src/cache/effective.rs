@@ -3,8 +3,8 @@
 
 pub use bellwether_amqp::options::DEFAULT_EXPIRES_ARGUMENT;
 use bellwether_amqp::options::{
-    OVERRIDDEN_PREFIX, PolicySettings, QueueType, Settings, cap, default_delivery_limit, key,
-    overridden_keys, resolve,
+    DEFAULT_RETRIES, OVERRIDDEN_PREFIX, PolicySettings, QueueType, RETRY_KEYS, Settings, cap,
+    default_delivery_limit, key, overridden_keys, resolve,
 };
 use bellwether_coordinator::records::{OperatorCap, QueueBehavior, QueueDefinition};
 use bellwether_protocol::client::{
@@ -70,7 +70,7 @@ impl Effective {
             cap(kind, &own, operator_policy, &mut settings);
         }
         if declared.limits.retries.is_some() {
-            for key in [key::RETRY_TYPE, key::RETRY_MIN, key::RETRY_MAX] {
+            for key in RETRY_KEYS {
                 settings.disable(key, "the queue was declared with retry delays");
             }
         }
@@ -125,7 +125,11 @@ impl Effective {
     fn behavior(&self, declared: &QueueDefinition) -> QueueBehavior {
         let Effective { settings, kind, .. } = self;
         let has_exchange = settings.has(key::DEAD_LETTER_EXCHANGE);
-        let delay_max = settings.count(key::RETRY_MAX).or(settings.count(key::RETRY_MIN));
+        let factor_percent = settings.percent(key::RETRY_FACTOR);
+        let defaults = factor_percent.map(|_| DEFAULT_RETRIES);
+        let default_max = settings.count(key::RETRY_MIN).max(defaults.map(|it| it.most_ms));
+        let delay_max = settings.count(key::RETRY_MAX).or(default_max);
+        let jitter_percent = settings.percent(key::RETRY_JITTER).map(|percent| percent as u8);
         let delay = |cause: &str| {
             let applies =
                 settings.text(key::RETRY_TYPE).is_some_and(|it| it == "all" || it == cause);
@@ -154,7 +158,11 @@ impl Effective {
                 && settings.text(key::OVERFLOW) == Some("reject-publish-dlx"),
             consumer_timeout_ms: settings.count(key::CONSUMER_TIMEOUT),
             failed_delay_ms: delay("failed"),
-            failed_delay_ms_max: delay_max.unwrap_or(0),
+            delay_ms_max: delay_max.unwrap_or(0),
+            delay_factor_percent: factor_percent,
+            delay_jitter_percent: jitter_percent
+                .or(defaults.map(|it| it.jitter_percent))
+                .unwrap_or(0),
             returned_delay_ms: delay("returned"),
             byte_limit_counts_backlog: self.byte_limit_counts_backlog,
             operator_cap: self.operator_cap,

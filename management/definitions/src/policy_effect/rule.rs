@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bellwether_amqp::options::{
-    DEFAULT_EXPIRES_ARGUMENT, Ignored, PolicySettings, cap, integer, key, overridden_keys,
-    read_operator_definition, resolve,
+    DEFAULT_EXPIRES_ARGUMENT, Ignored, PolicySettings, RETRY_KEYS, cap, integer, key,
+    overridden_keys, read_operator_definition, resolve,
 };
 use bellwether_client::admin::{ApplyTo, PolicyDetails};
 use bellwether_coordinator::users::Pattern;
@@ -125,7 +125,7 @@ impl Rule {
             cap(kind, &declared, &operator_policy.settings, &mut effective);
         }
         if queue.options.limits.retries.is_some() {
-            for key in [key::RETRY_TYPE, key::RETRY_MIN, key::RETRY_MAX] {
+            for key in RETRY_KEYS {
                 effective.disable(key, "the queue was declared with retry delays");
             }
         }

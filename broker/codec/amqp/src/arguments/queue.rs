@@ -64,7 +64,11 @@ fn checked(arguments: &Lookup<'_>) -> Result<Settings, Exception> {
                 arguments.parsed::<RoutingKey>(name)?.map(|it| it.to_string()).into()
             }
             Kind::GroupBy => arguments.parsed::<GroupBy>(name)?.map(|it| it.to_string()).into(),
-            Kind::HeaderName | Kind::Interval | Kind::Upstreams | Kind::Ignored(_) => continue,
+            Kind::Number(..)
+            | Kind::HeaderName
+            | Kind::Interval
+            | Kind::Upstreams
+            | Kind::Ignored(_) => continue,
         };
         settings.set(spec.key, value);
     }

@@ -6,23 +6,23 @@ use bellwether_protocol::client::{DeadLetters, Overflow, QueueLimits, QueueOptio
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use serde_json::{Map, Value};
 
-use super::{DEDUPLICATION_KEYS, Settings, key};
+use super::{DEDUPLICATION_KEYS, RETRY_KEYS, Settings, key};
 
 /// The delivery limit of a quorum or native queue that has a dead-letter exchange and sets none. A
 /// poison message is then kept as a dead letter instead of crashing consumers forever.
 pub const DEFAULT_DELIVERY_LIMIT: u32 = 20;
 
-/// The options that only arguments can state.
-const ARGUMENT_ONLY: [&str; 8] = [
-    key::IGNORE_PRIORITIES,
-    key::MAX_AGE,
-    key::GROUP_BY,
-    key::DEAD_LETTER_STRATEGY,
-    key::CONSUMER_TIMEOUT,
-    key::RETRY_TYPE,
-    key::RETRY_MIN,
-    key::RETRY_MAX,
-];
+/// The options that the native types lack, so that only an argument or a policy key states them.
+pub(super) fn untyped_keys() -> impl Iterator<Item = &'static str> {
+    let single = [
+        key::IGNORE_PRIORITIES,
+        key::MAX_AGE,
+        key::GROUP_BY,
+        key::DEAD_LETTER_STRATEGY,
+        key::CONSUMER_TIMEOUT,
+    ];
+    single.into_iter().chain(RETRY_KEYS).chain(DEDUPLICATION_KEYS)
+}
 
 impl Settings {
     pub(super) fn of_native(
@@ -67,7 +67,7 @@ impl Settings {
             (key::DELIVERY_LIMIT, stored.delivery_limit == options.limits.delivery_limit),
         ];
         let exact = agrees.into_iter().filter_map(|(key, agrees)| agrees.then_some(key));
-        for key in exact.chain(ARGUMENT_ONLY).chain(DEDUPLICATION_KEYS) {
+        for key in exact.chain(untyped_keys()) {
             settings.set(key, sent.values.get(key).cloned());
         }
         Settings { ignored: sent.ignored, ..settings }

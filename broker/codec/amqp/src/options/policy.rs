@@ -3,13 +3,17 @@
 use bellwether_protocol::client::{
     ApplyTo, Overflow, PolicyDetails, PolicyOptions, QueueLimits, RetryDelays,
 };
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
+use super::native::untyped_keys;
 use super::{QueueType, Settings, Spec, UPSTREAM_KEYS, key};
 
 /// The field of a policy's source that gives its deduplication keys their effect. Releases up to
 /// 0.1.4 imported such keys and ignored them, and an upgrade must not start to drop messages.
 pub const READS_DEDUPLICATION: &str = "reads_deduplication";
+
+/// The field of a native policy's source with the keys that its options lack.
+const FURTHER_KEYS: &str = "further";
 
 /// What a policy gives to queues. The default is no policy.
 #[derive(Clone, Debug, Default)]
@@ -46,8 +50,10 @@ impl PolicySettings {
         let for_queues = details.apply_to != Some(ApplyTo::Exchanges);
         let original = definition.filter(|_| for_queues).map(read);
         original.filter(|original| original.stored_options() == stored).unwrap_or_else(|| {
-            let settings =
+            let mut settings =
                 Settings::of_native(stored.limits, &stored.dead_letters, stored.expires_ms);
+            let further = further_keys(details).unwrap_or_default();
+            settings.values.extend(Settings::of_definition(&further).values);
             let retries = stored.limits.retries;
             PolicySettings { settings, is_native: true, retries, named: Vec::new() }
         })
@@ -99,6 +105,24 @@ impl PolicySettings {
             alternate: None,
         }
     }
+}
+
+/// The keys that a native policy has besides its options, if it has any.
+#[must_use]
+pub fn further_keys(details: &PolicyDetails) -> Option<Map<String, Value>> {
+    let source: Value = details.source.as_deref()?.parse().ok()?;
+    Some(untyped(source[FURTHER_KEYS].as_object()?))
+}
+
+/// Gives a native policy those keys of `definition` that its options cannot state.
+pub fn set_further_keys(details: &mut PolicyDetails, definition: &Map<String, Value>) {
+    let further = untyped(definition);
+    details.source = (!further.is_empty()).then(|| json!({ FURTHER_KEYS: further }).to_string());
+}
+
+fn untyped(definition: &Map<String, Value>) -> Map<String, Value> {
+    let entries = untyped_keys().filter_map(|key| definition.get_key_value(key));
+    entries.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// The key with which a policy chooses federation upstreams, and its value.

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::spec::Rule;
 use super::{
-    BY_MESSAGE_ID, DEDUPLICATION_KEYS, DEFAULT_DELIVERY_LIMIT, PolicySettings, QueueType, Settings,
-    Spec, UPSTREAM_KEYS, key,
+    BY_MESSAGE_ID, DEDUPLICATION_KEYS, DEFAULT_DELIVERY_LIMIT, PolicySettings, QueueType,
+    RETRY_KEYS, Settings, Spec, UPSTREAM_KEYS, key,
 };
 
 /// The options in effect, key by key, without defaults. The caller has chosen a policy that applies
@@ -96,6 +96,10 @@ fn disable_incomplete(kind: QueueType, settings: &mut Settings) {
             settings.disable(key, "the queue has no dead-letter exchange");
         }
     }
+    // Like the native backoff, an exponential one delays every requeue.
+    if settings.has(key::RETRY_FACTOR) && !settings.has(key::RETRY_TYPE) {
+        settings.set(key::RETRY_TYPE, "all");
+    }
     if kind == QueueType::Native {
         if settings.text(key::DEAD_LETTER_STRATEGY) == Some("at-most-once") {
             settings.disable(key::DEAD_LETTER_STRATEGY, "a native queue keeps its dead letters");
@@ -110,7 +114,7 @@ fn disable_incomplete(kind: QueueType, settings: &mut Settings) {
         settings.disable(key::RETRY_TYPE, "delayed-retry-min is not set");
     }
     if !is_enabled(settings) {
-        for key in [key::RETRY_MIN, key::RETRY_MAX] {
+        for key in RETRY_KEYS.into_iter().filter(|key| *key != key::RETRY_TYPE) {
             settings.disable(key, "delayed retry is not enabled");
         }
     }

@@ -81,6 +81,12 @@ impl Settings {
         self.values.get(key)?.as_u64()
     }
 
+    /// A number option, in hundredths.
+    #[must_use]
+    pub fn percent(&self, key: &str) -> Option<u32> {
+        Some((self.values.get(key)?.as_f64()? * 100.0).round() as u32)
+    }
+
     #[must_use]
     pub fn text(&self, key: &str) -> Option<&str> {
         self.values.get(key)?.as_str()

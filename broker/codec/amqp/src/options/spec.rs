@@ -36,6 +36,8 @@ pub mod key {
     pub const MESSAGE_TTL: &str = "message-ttl";
     pub const OVERFLOW: &str = "overflow";
     pub const QUEUE_TYPE: &str = "queue-type";
+    pub const RETRY_FACTOR: &str = "delayed-retry-factor";
+    pub const RETRY_JITTER: &str = "delayed-retry-jitter";
     pub const RETRY_MAX: &str = "delayed-retry-max";
     pub const RETRY_MIN: &str = "delayed-retry-min";
     pub const RETRY_TYPE: &str = "delayed-retry-type";
@@ -47,6 +49,10 @@ pub mod key {
 
 /// The policy keys that choose upstreams. They apply to exchanges too.
 pub const UPSTREAM_KEYS: [&str; 3] = [key::UPSTREAM, key::UPSTREAM_PATTERN, key::UPSTREAM_SET];
+
+/// The options of delayed retries.
+pub const RETRY_KEYS: [&str; 5] =
+    [key::RETRY_TYPE, key::RETRY_MIN, key::RETRY_MAX, key::RETRY_FACTOR, key::RETRY_JITTER];
 
 /// The options of deduplication by key.
 pub const DEDUPLICATION_KEYS: [&str; 5] = [
@@ -100,6 +106,8 @@ impl Types {
 pub enum Kind {
     /// An integer from the first bound to the second.
     Count(u64, u64),
+    /// A number from the first bound to the second, which may have a fraction.
+    Number(u8, u8),
     /// Any integer. A negative one means unlimited.
     Limit,
     Flag,
@@ -187,6 +195,8 @@ pub const SPECS: &[Spec] = &[
     lenient(key::RETRY_TYPE, RETRY_TYPES, Rule::Declared, Types::Quorum),
     lenient(key::RETRY_MIN, DURATION, Rule::Declared, Types::Quorum),
     lenient(key::RETRY_MAX, DURATION, Rule::Declared, Types::Quorum),
+    lenient(key::RETRY_FACTOR, Kind::Number(1, 100), Rule::Declared, Types::Quorum),
+    lenient(key::RETRY_JITTER, Kind::Number(0, 1), Rule::Declared, Types::Quorum),
     lenient(key::MAX_AGE, Kind::Interval, Rule::PolicyOnStream, Types::Stream),
     // For all types, so that adding it to a policy does not change which queues the policy covers.
     lenient(key::IGNORE_PRIORITIES, Kind::Flag, Rule::Declared, Types::All),
@@ -279,6 +289,12 @@ impl Kind {
                 count if count >= min.cast_signed() => count.cast_unsigned().min(max).into(),
                 count => return Err(format!("is {count}; it must be at least {min}")),
             },
+            Kind::Number(min, max) => {
+                let given = value.as_f64().or_else(|| value.as_str()?.parse().ok());
+                let valid = given.filter(|it| (f64::from(min)..=f64::from(max)).contains(it));
+                let valid = valid.ok_or(format!("must be a number from {min} to {max}"))?;
+                integer(value).map_or(valid.into(), Value::from)
+            }
             Kind::Limit => number()?.clamp(-1, u32::MAX.into()).into(),
             Kind::Flag => {
                 let flag = value.as_bool().or_else(|| value.as_str()?.parse().ok());

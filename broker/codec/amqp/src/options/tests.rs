@@ -146,6 +146,25 @@ fn stored_declarations_and_policies_resolve_as_the_table_of_rules_says() {
 }
 
 #[test]
+fn a_retry_factor_needs_only_the_first_delay() {
+    let in_effect = |arguments: Value| {
+        let (declared, none) =
+            (Settings::of_arguments(&object(&arguments)), PolicySettings::default());
+        resolve(Classic, &declared, &none)
+    };
+    let settings = in_effect(json!({"x-delayed-retry-min": 5, "x-delayed-retry-factor": "1.5"}));
+    assert_eq!(settings.text(key::RETRY_TYPE), Some("all"));
+    assert_eq!(settings.percent(key::RETRY_FACTOR), Some(150));
+    for incomplete in [
+        json!({"x-delayed-retry-factor": 2}),
+        json!({"x-delayed-retry-min": 5, "x-delayed-retry-factor": 0.5}),
+        json!({"x-delayed-retry-min": 5, "x-delayed-retry-jitter": 0.5}),
+    ] {
+        assert_eq!(in_effect(incomplete).to_json(), Map::new());
+    }
+}
+
+#[test]
 fn policy_lowers_and_extends_the_retention_of_a_stream() {
     let short = object(&json!({"max-age": "1h", "max-length-bytes": 10}));
     let long = object(&json!({"max-age": "7D", "max-length-bytes": 99}));

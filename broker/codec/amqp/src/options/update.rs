@@ -4,7 +4,7 @@
 use bellwether_protocol::client::{DeadLetters, QueueLimits, QueueOptions, RetryDelays};
 use serde_json::{Map, Value, json};
 
-use super::{ARGUMENT_PREFIX, DEFAULT_EXPIRES_ARGUMENT, Settings, Spec, key};
+use super::{ARGUMENT_PREFIX, DEFAULT_EXPIRES_ARGUMENT, RETRY_KEYS, Settings, Spec, key};
 
 /// The key of the native retry delays, whose value is an object with the fields of [`RetryDelays`].
 pub const RETRIES: &str = "retries";
@@ -25,14 +25,11 @@ pub const UPDATABLE_KEYS: [&str; 12] = [
     RETRIES,
 ];
 
-/// The options that an update of [`RETRIES`] removes.
-const LINEAR_RETRY_KEYS: [&str; 3] = [key::RETRY_TYPE, key::RETRY_MIN, key::RETRY_MAX];
-
 /// The longest JSON text of an update. One with the longest names takes about a quarter of it.
 pub(super) const TEXT_BYTES_MAX: usize = 16 * 1024;
 
-/// What an update completes new retry delays with.
-const DEFAULT_RETRIES: RetryDelays =
+/// The defaults of an exponential backoff. The longest delay is at least the first.
+pub const DEFAULT_RETRIES: RetryDelays =
     RetryDelays { first_ms: 0, factor_percent: 200, jitter_percent: 10, most_ms: 600_000 };
 
 type Arguments = Map<String, Value>;
@@ -107,7 +104,7 @@ impl Update {
         if let Some(given) = &self.retries {
             options.limits.retries = merged_retries(options.limits.retries, given)?;
             if let Some(arguments) = arguments.as_deref_mut() {
-                for key in LINEAR_RETRY_KEYS {
+                for key in RETRY_KEYS {
                     arguments.remove(&argument(key));
                 }
             }
@@ -167,7 +164,7 @@ impl Update {
 /// Whether an update can change or remove the queue argument of this name.
 #[must_use]
 pub fn is_updatable_argument(name: &str) -> bool {
-    let is_updatable = |key| UPDATABLE_KEYS.contains(&key) || LINEAR_RETRY_KEYS.contains(&key);
+    let is_updatable = |key| UPDATABLE_KEYS.contains(&key) || RETRY_KEYS.contains(&key);
     name == DEFAULT_EXPIRES_ARGUMENT
         || Spec::of_argument(name).is_some_and(|it| is_updatable(it.key))
 }

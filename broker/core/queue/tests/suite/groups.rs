@@ -2,7 +2,7 @@
 
 use bellwether_log::{Attached, Consumers, MessageAttributes, Record, RemovalReason, TransferRun};
 use bellwether_protocol::ids::{Offset, QueueId};
-use bellwether_queue::{LeaderOptions, LengthLimit, LinearDelays};
+use bellwether_queue::{CauseDelays, LeaderOptions, LengthLimit};
 
 use crate::fixture::{Fixture, again, fresh, in_group, range};
 
@@ -65,8 +65,8 @@ fn head_that_is_always_requeued_does_not_starve_other_groups() {
 
 #[test]
 fn retry_delay_blocks_its_own_group_and_is_reported() {
-    let linear_delays = LinearDelays { failed_ms: 500, failed_ms_max: 500, returned_ms: 0 };
-    let mut queue = Fixture::with_options(LeaderOptions { linear_delays, ..GROUPED });
+    let cause_delays = CauseDelays { failed_ms: 500, ms_max: 500, ..CauseDelays::NONE };
+    let mut queue = Fixture::with_options(LeaderOptions { cause_delays, ..GROUPED });
     queue.publishes_in_groups("aabbb").joins("c", 10).delivers();
     queue.returns("c", &[(1, 2)]);
     queue.acks("c", &[(3, 4)]).unwrap();

@@ -5,7 +5,7 @@ use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::MessageAttributes;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::message::MessageBlock;
-use bellwether_queue::{LeaderOptions, LinearDelays};
+use bellwether_queue::{CauseDelays, LeaderOptions};
 
 use super::attributes::attributes;
 use super::expiry::check_message_options;
@@ -22,9 +22,11 @@ pub(super) fn leader_options(definition: &QueueDefinition) -> LeaderOptions {
     LeaderOptions {
         yields_to_priority: behavior.is_quorum,
         forbids_requeue: behavior.forbids_requeue,
-        linear_delays: LinearDelays {
+        cause_delays: CauseDelays {
             failed_ms: behavior.failed_delay_ms,
-            failed_ms_max: behavior.failed_delay_ms_max,
+            ms_max: behavior.delay_ms_max,
+            factor_percent: behavior.delay_factor_percent,
+            jitter_percent: behavior.delay_jitter_percent,
             returned_ms: behavior.returned_delay_ms,
         },
         is_grouped: behavior.group_by.is_some(),
