@@ -5,7 +5,7 @@ import tempfile
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 
@@ -19,7 +19,7 @@ from harness.server import Server
 from harness.stomp_client import StompClient, StompError
 from harness.stream_client import StreamClient
 from paho.mqtt.client import CallbackAPIVersion, Client, MQTTv311
-from pika.exceptions import ChannelClosedByBroker
+from pika.exceptions import AMQPError, ChannelClosedByBroker
 
 MIB = 1 << 20
 LIMIT = 128 * MIB
@@ -283,26 +283,47 @@ class OneBroker(unittest.TestCase):
 
 
 class StoppingBroker(unittest.TestCase):
-    def test_an_unconfirmed_fanout_reaches_all_its_queues(self):
+    def setUp(self):
         flags = (f"--memory-limit={LIMIT}", f"--drain-timeout={2 * TIMEOUT_SECONDS}s")
-        broker = self.enterContext(Server(*flags, admin=LOGIN))
+        self.broker = self.enterContext(Server(*flags, admin=LOGIN))
+        self.app, self.queues = self.connect(), [f"shop-{number}" for number in range(20)]
+        for queue in self.queues:
+            self.app.queue_declare(queue, durable=True, arguments={"x-queue-type": "quorum"})
+            self.app.queue_bind(queue, "amq.fanout")
 
-        def connect():
-            url = f"amqp://{':'.join(LOGIN)}@{broker.addresses['amqp']}/?heartbeat=0"
-            return pika.BlockingConnection(pika.URLParameters(url)).channel()
+    def connect(self):
+        url = f"amqp://{':'.join(LOGIN)}@{self.broker.addresses['amqp']}/?heartbeat=0"
+        return pika.BlockingConnection(pika.URLParameters(url)).channel()
 
-        def count(channel, queue):
-            return channel.queue_declare(queue, durable=True).method.message_count
+    def counts(self):
+        return [self.app.queue_declare(it, passive=True).method.message_count for it in self.queues]
 
-        app, queues = connect(), [f"shop-{number}" for number in range(20)]
-        for queue in queues:
-            count(app, queue)
-            app.queue_bind(queue, "amq.fanout")
-        connect().basic_publish("amq.fanout", "", bytes(LARGEST))
-        eventually("the fanout has begun", lambda: any(count(app, it) for it in queues))
-        broker.restart()
-        app = connect()
-        self.assertEqual([count(app, queue) for queue in queues], [1] * len(queues))
+    def restart(self):
+        self.broker.restart()
+        self.app = self.connect()
+
+    def test_an_unconfirmed_fanout_reaches_all_its_queues(self):
+        self.connect().basic_publish("amq.fanout", "", bytes(LARGEST))
+        eventually("the fanout has begun", lambda: any(self.counts()))
+        self.restart()
+        self.assertEqual(self.counts(), [1] * len(self.queues))
+
+    def test_later_fanouts_are_whole_too_and_the_stop_is_no_failed_attempt(self):
+        def publish(channel):
+            with suppress(AMQPError):
+                channel.confirm_delivery()
+                while True:
+                    channel.basic_publish("amq.fanout", "", bytes(MIB))
+
+        with ThreadPoolExecutor() as threads:
+            publishers = [threads.submit(publish, self.connect()) for _ in range(3)]
+            next(self.connect().consume(self.queues[0], inactivity_timeout=TIMEOUT_SECONDS))
+            self.restart()
+            self.assertEqual([it.result() for it in publishers], [None] * 3)
+        self.assertEqual(len(set(self.counts())), 1)
+        method, properties, _ = self.app.basic_get(self.queues[0])
+        self.assertTrue(method.redelivered)
+        self.assertFalse((properties.headers or {}).get("x-delivery-count"))
 
 
 class ThreeBrokers(OneBroker):
