@@ -44,7 +44,6 @@ impl InvalidPattern {
 #[derive(Clone)]
 pub struct Pattern {
     text: String,
-    /// Every matching name begins with it.
     prefix: Box<[u8]>,
     matcher: Matcher,
 }
@@ -118,6 +117,12 @@ impl Pattern {
             Matcher::Plain(whole) => whole.is_match(name.as_bytes()),
             Matcher::WithLookaround(program) => program.matches(name),
         }
+    }
+
+    /// What every matching name begins with. It may be empty.
+    #[must_use]
+    pub fn prefix(&self) -> &[u8] {
+        &self.prefix
     }
 
     /// The source text.

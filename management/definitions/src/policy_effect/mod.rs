@@ -66,11 +66,10 @@ impl Situation {
         ends_staging: impl Fn(&str) -> bool,
     ) -> Vec<QueueChange<'_>> {
         let mut changes = Vec::new();
-        for queue in &self.queues {
-            let [mut before, mut after] = [&self.rules[..], rules].map(|all| {
-                let naming = all.iter().filter(|rule| rule.names(queue.summary.name.as_str()));
-                DropLimits::of(queue.into(), &Vec::from_iter(naming.cloned()))
-            });
+        let rules = self.rules_by_queue(&self.rules).into_iter().zip(self.rules_by_queue(rules));
+        for (queue, (old_rules, new_rules)) in self.queues.iter().zip(rules) {
+            let mut before = DropLimits::of(queue.into(), &old_rules);
+            let mut after = DropLimits::of(queue.into(), &new_rules);
             if queue.ignored.iter().any(|it| it.name == PolicyBatch::IGNORED_WHILE_STAGED) {
                 before = before.suspended();
                 if !ends_staging(queue.summary.name.as_str()) {
@@ -80,6 +79,25 @@ impl Situation {
             changes.push(QueueChange { queue, before, after });
         }
         changes
+    }
+
+    /// For each queue, the rules that name it. A rule is tried only on the names with its prefix,
+    /// because there may be thousands of both.
+    fn rules_by_queue(&self, rules: &[Rule]) -> Vec<Vec<Rule>> {
+        let mut names =
+            Vec::from_iter(self.queues.iter().map(|it| it.summary.name.as_str()).zip(0_usize..));
+        names.sort_unstable();
+        let mut by_queue = vec![Vec::new(); names.len()];
+        for rule in rules {
+            let prefix = rule.pattern.prefix();
+            let first = names.partition_point(|(name, _)| name.as_bytes() < prefix);
+            let near =
+                names[first..].iter().take_while(|(name, _)| name.as_bytes().starts_with(prefix));
+            for &(_, at) in near.filter(|(name, _)| rule.names(name)) {
+                by_queue[at].push(rule.clone());
+            }
+        }
+        by_queue
     }
 }
 

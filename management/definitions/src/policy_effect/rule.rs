@@ -18,7 +18,7 @@ use crate::{Invalid, pattern, policy};
 #[derive(Clone)]
 pub struct Rule {
     pub name: String,
-    pattern: Arc<Pattern>,
+    pub(super) pattern: Arc<Pattern>,
     priority: i64,
     for_queues: Option<ApplyTo>,
     for_exchanges: bool,
