@@ -7,7 +7,7 @@ use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use bellwether_protocol::stream::STREAM_TYPE;
 use serde_json::Value;
 
-use super::Lookup;
+use super::{Lookup, field_json};
 use crate::options::{ARGUMENT_PREFIX, Kind, QUEUE_TYPES, SPECS, Settings, key};
 use crate::{Exception, Table};
 
@@ -55,6 +55,10 @@ fn checked(arguments: &Lookup<'_>) -> Result<Settings, Exception> {
         let value: Value = match spec.kind {
             Kind::Count(min, max) => arguments.integer_in(name, min..=max)?.into(),
             Kind::Limit => arguments.integer(name)?.map(|n| n.clamp(-1, u32::MAX.into())).into(),
+            Kind::Number(..) => {
+                let read = arguments.table.get(name).map(|it| spec.kind.read(&field_json(it)));
+                read.transpose().map_err(|why| arguments.invalid(name, format!("it {why}")))?.into()
+            }
             Kind::Flag => arguments.boolean(name)?.into(),
             Kind::Choice(allowed) => arguments.choice(name, allowed)?.into(),
             Kind::Exchange => {
@@ -64,11 +68,7 @@ fn checked(arguments: &Lookup<'_>) -> Result<Settings, Exception> {
                 arguments.parsed::<RoutingKey>(name)?.map(|it| it.to_string()).into()
             }
             Kind::GroupBy => arguments.parsed::<GroupBy>(name)?.map(|it| it.to_string()).into(),
-            Kind::Number(..)
-            | Kind::HeaderName
-            | Kind::Interval
-            | Kind::Upstreams
-            | Kind::Ignored(_) => continue,
+            Kind::HeaderName | Kind::Interval | Kind::Upstreams | Kind::Ignored(_) => continue,
         };
         settings.set(spec.key, value);
     }

@@ -195,8 +195,8 @@ pub const SPECS: &[Spec] = &[
     lenient(key::RETRY_TYPE, RETRY_TYPES, Rule::Declared, Types::Quorum),
     lenient(key::RETRY_MIN, DURATION, Rule::Declared, Types::Quorum),
     lenient(key::RETRY_MAX, DURATION, Rule::Declared, Types::Quorum),
-    lenient(key::RETRY_FACTOR, Kind::Number(1, 100), Rule::Declared, Types::Quorum),
-    lenient(key::RETRY_JITTER, Kind::Number(0, 1), Rule::Declared, Types::Quorum),
+    spec(key::RETRY_FACTOR, Kind::Number(1, 100), Rule::Declared, Types::Quorum),
+    spec(key::RETRY_JITTER, Kind::Number(0, 1), Rule::Declared, Types::Quorum),
     lenient(key::MAX_AGE, Kind::Interval, Rule::PolicyOnStream, Types::Stream),
     // For all types, so that adding it to a policy does not change which queues the policy covers.
     lenient(key::IGNORE_PRIORITIES, Kind::Flag, Rule::Declared, Types::All),

@@ -162,6 +162,8 @@ fn a_retry_factor_needs_only_the_first_delay() {
     ] {
         assert_eq!(in_effect(incomplete).to_json(), Map::new());
     }
+    let as_percent = Table(vec![("x-delayed-retry-factor".to_owned(), Field::I64(200))]);
+    assert!(queue_options("q", &VirtualHost::default(), false, &as_percent).is_err());
 }
 
 #[test]
