@@ -219,6 +219,7 @@ fn fields_of_a_later_version_are_skipped() {
                 | "WelcomeWithProof"
                 | "WelcomeKeyed"
                 | "WelcomeWithSchedules"
+                | "WelcomeWithSteps"
                 | "PublishCredit"
                 | "Publish"
                 | "PublishKeyed"
