@@ -551,7 +551,8 @@ fn a_full_session_refuses_only_its_own_messages_of_a_batch_and_no_held_one() {
 #[test]
 fn a_fanout_without_spare_memory_reaches_each_queue_once_and_in_order_across_failovers() {
     let metrics = Arc::<Metrics>::default();
-    metrics.memory.set_limits(bellwether_telemetry::memory::PoolLimits::split(100, 0, 0));
+    // A tenth of it holds one message, but no copy from the shared budget.
+    metrics.memory.set_limits(bellwether_telemetry::memory::PoolLimits::split(120_000, 0, 0));
     let mut outbound = Outbound::new(Arc::default()).with_metrics(Some(metrics));
     let (mut cluster, mut rng) = (Cluster::default(), StdRng::seed_from_u64(1));
     let (queues, now) = (Vec::from_iter(1..=100), Instant::now());
