@@ -1,6 +1,9 @@
 //! Flapping connections: ones that are established and lost again and again, as when a network
 //! passes handshakes and drops full-size packets. Such a peer never looks unreachable, although no
 //! message gets through.
+//!
+//! A stall of this process also ends its connections. Those losses do not count, or a burst of
+//! publishes on a busy machine would disconnect all clients.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,9 +15,15 @@ use parking_lot::{Mutex, MutexGuard};
 /// Two losses further apart are unrelated. It is twice the longest idle timeout.
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// The recent losses of each connection.
+/// How long after a stall this broker may still learn of the losses that the stall has caused.
+const STALL_AFTERMATH: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
-pub(super) struct Flapping(Mutex<HashMap<(BrokerIncarnation, Side), Loss>>);
+pub(super) struct Flapping {
+    /// The recent losses of each connection.
+    losses: Mutex<HashMap<(BrokerIncarnation, Side), Loss>>,
+    stalled_at: Mutex<Option<Instant>>,
+}
 
 struct Loss {
     at: Instant,
@@ -31,11 +40,20 @@ impl Loss {
 
 impl Flapping {
     pub fn record_loss(&self, peer: BrokerIncarnation, side: Side, now: Instant) {
+        if self.stalled_at.lock().is_some_and(|at| now < at + STALL_AFTERMATH) {
+            return;
+        }
         let mut losses = self.lock();
         losses.retain(|_, loss| now < loss.flaps_until().max(loss.at + INTERVAL_MAX));
         let interval = losses.get(&(peer, side)).map(|previous| now - previous.at);
         let interval = interval.filter(|interval| *interval < INTERVAL_MAX).unwrap_or_default();
         losses.insert((peer, side), Loss { at: now, interval });
+    }
+
+    /// Records that this process has stalled until `now`.
+    pub fn record_own_stall(&self, now: Instant) {
+        *self.stalled_at.lock() = Some(now);
+        self.lock().clear();
     }
 
     /// The peers with a flapping connection. One that died lost each connection only once.
@@ -50,7 +68,7 @@ impl Flapping {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<(BrokerIncarnation, Side), Loss>> {
-        self.0.lock()
+        self.losses.lock()
     }
 }
 
@@ -78,5 +96,21 @@ mod tests {
 
         flapping.record_loss(PEER, Side::Dialed, at(30));
         assert_eq!(flapping.peers(at(31)), []);
+    }
+
+    #[test]
+    fn losses_around_a_stall_of_this_process_are_no_flapping() {
+        let flapping = Flapping::default();
+        let began = Instant::now();
+        let at = |seconds| began + Duration::from_secs(seconds);
+        flapping.record_loss(PEER, Side::Accepted, at(0));
+        flapping.record_own_stall(at(0));
+        flapping.record_own_stall(at(2));
+        flapping.record_loss(PEER, Side::Accepted, at(2));
+        flapping.record_loss(PEER, Side::Accepted, at(4));
+        assert_eq!(flapping.peers(at(5)), []);
+
+        flapping.record_loss(PEER, Side::Accepted, at(6));
+        assert_eq!(flapping.peers(at(7)), [PEER]);
     }
 }

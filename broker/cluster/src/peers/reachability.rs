@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::dial::DialError;
 use super::late_grants::LateGrants;
-use super::{Peers, Shared};
+use super::{LEADER_SILENCE_MIN, Peers, Shared};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -145,7 +145,13 @@ pub(super) async fn monitor(shared: Arc<Shared>) {
     let next_check = || shared.shutdown.run_until_cancelled(beat::sleep(CHECK_INTERVAL));
     let mut slow_stalls = SlowStalls::default();
     let mut late_grants = LateGrants::default();
+    let mut checked_at = Instant::now();
     while next_check().await.is_some() {
+        let now = Instant::now();
+        if now >= checked_at + LEADER_SILENCE_MIN / 2 {
+            shared.flapping.record_own_stall(now);
+        }
+        checked_at = now;
         let unconnected = shared.outages.count_check(unconnected(&shared));
         let stalled = slow_stalls.count_check(shared.probes.stalled_slow_peers());
         for peer in unconnected.into_iter().chain(stalled) {
