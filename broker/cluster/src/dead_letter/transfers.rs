@@ -14,7 +14,7 @@ use bellwether_shard::publish::{Dispatch, LeaderLookup, Leadership, RunLimit};
 use bellwether_shard::shard::dead_letter_port::{
     Obstacle, TransferRequest, TransferResult, Unfinished,
 };
-use bellwether_telemetry::memory::{COPY_RETRY_INTERVAL, Copies, CopyCharge, MemoryCharge};
+use bellwether_telemetry::memory::{Copies, CopyCharge, MemoryCharge, RETRY_INTERVAL_MIN};
 
 use super::attempt::Attempt;
 use super::batches::{OutgoingBatch, build_batches};
@@ -108,7 +108,7 @@ impl Transfers {
     pub fn wake_at(&self, now: Instant) -> Option<Instant> {
         let due = |active: &Active| match active.unsent.is_empty() {
             true => active.deadline,
-            false => active.deadline.min(now + COPY_RETRY_INTERVAL),
+            false => active.deadline.min(now + RETRY_INTERVAL_MIN),
         };
         self.active.values().map(due).min()
     }

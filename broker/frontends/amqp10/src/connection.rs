@@ -22,7 +22,7 @@ use super::gauges::Gauges;
 use super::inspect::inspect;
 use super::sessions::Sessions;
 use bellwether_frontends_common::partial_frame::PartialFrame;
-use bellwether_frontends_common::{Ending, Event, MEMORY_CHECK_INTERVAL};
+use bellwether_frontends_common::{Ending, Event};
 
 /// How long a `close` with an error waits for the last outcomes and requeues.
 const FAILURE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -99,7 +99,7 @@ impl Connection {
         }
         let has_memory = self.account_messages()?;
         let reads = has_memory && self.postponed.is_none();
-        let memory_check_at = (!has_memory).then(|| now + MEMORY_CHECK_INTERVAL);
+        let memory_check_at = (!has_memory).then(|| self.cx.connection.memory_check_at());
         let timers = [self.beat_at(), self.sessions.check_at(&self.cx), memory_check_at];
         let event = self.cx.connection.wait(reads, timers.into_iter().flatten().min()).await?;
         if !reads {

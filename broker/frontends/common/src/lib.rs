@@ -40,8 +40,6 @@ pub mod topology;
 pub mod upkeep;
 mod websocket;
 
-use std::time::Duration;
-
 pub use arrival::{Admitted, Arrival, Authenticated, CONNECT_BYTES_MAX, Entrance, Protocol};
 pub use connection::{Answered, AtLimit, Confirm, Ticket};
 pub use connection::{Connection, Ending, Event};
@@ -51,9 +49,6 @@ pub use own_publisher::{AnsweredRange, OwnPublisher};
 pub use published::Published;
 pub use service::{Parts, Service};
 pub use websocket::WebSockets;
-
-/// How often a connection that waits for memory checks it. Thousands may be waiting.
-pub const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A name that no other client will generate or guess.
 pub fn generated_name(prefix: &str) -> String {

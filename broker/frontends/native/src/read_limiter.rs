@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::frame::LENGTH_BYTES;
 use bellwether_protocol::pace::Pace;
-use bellwether_telemetry::memory::{MemoryCharge, Pool, UPLOAD_RETRY_INTERVAL, Upload, Uploader};
+use bellwether_telemetry::memory::{MemoryCharge, MemoryRetry, Pool, Upload, Uploader};
 use bellwether_telemetry::metrics::Metrics;
 use bytes::BytesMut;
 use tokio::time::{Duration, Instant, sleep_until};
@@ -37,6 +37,7 @@ pub(super) struct ReadLimiter {
     wanted_bytes: u64,
     /// When the reservation is next retried.
     upload_check_at: Instant,
+    retry: MemoryRetry,
     /// Whether the connection has a producer. No other has frames that wait for publishes.
     pub has_producers: bool,
     /// While set, incoming data stays in the socket.
@@ -56,6 +57,7 @@ impl ReadLimiter {
             upload: None,
             wanted_bytes: 0,
             upload_check_at: Instant::now(),
+            retry: MemoryRetry::default(),
             has_producers: false,
             paused: false,
             buffer_memory: MemoryCharge::new(metrics, Pool::Connections, 0),
@@ -99,7 +101,7 @@ impl ReadLimiter {
         let upload = self.upload.get_or_insert_with(|| self.uploader.begin());
         upload.holds_messages = self.has_producers;
         if !upload.grow(self.wanted_bytes, self.frame_bytes as u64) {
-            self.upload_check_at = Instant::now() + UPLOAD_RETRY_INTERVAL;
+            self.upload_check_at = self.uploader.retry_at(&mut self.retry);
             self.restart_timeout();
         }
     }
@@ -118,7 +120,7 @@ impl ReadLimiter {
         };
         while upload.is_waiting() {
             sleep_until(self.upload_check_at).await;
-            self.upload_check_at = Instant::now() + UPLOAD_RETRY_INTERVAL;
+            self.upload_check_at = self.uploader.retry_at(&mut self.retry);
             upload.grow(self.wanted_bytes, self.frame_bytes as u64);
             if upload.waits_for_publishes(self.frame_bytes as u64) {
                 break;

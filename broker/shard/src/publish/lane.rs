@@ -23,7 +23,7 @@ use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_protocol::publishing_ids::PublishingIds;
-use bellwether_telemetry::memory::{COPY_RETRY_INTERVAL, Copies, CopyCharge};
+use bellwether_telemetry::memory::{Copies, CopyCharge, MemoryRetry};
 
 use super::ports::{LeaderLookup, LeaderTerm, Leadership};
 use super::sequence_gap::SequenceGap;
@@ -190,6 +190,7 @@ pub(super) struct Lane {
     backoff_until: Option<Instant>,
     /// Set while the next part waits for memory for its copy.
     memory_check_at: Option<Instant>,
+    memory_retry: MemoryRetry,
     /// When the first part last waited for that. The wait does not count toward a timeout.
     awaited_memory_at: Option<Instant>,
     rejections: u32,
@@ -221,6 +222,7 @@ impl Lane {
             leader_changed_at: None,
             backoff_until: None,
             memory_check_at: None,
+            memory_retry: MemoryRetry::default(),
             awaited_memory_at: None,
             rejections: 0,
             may_pipeline: false,
@@ -359,7 +361,8 @@ impl Lane {
             }
             let Part { copies, messages, .. } = &self.parts[at];
             let Some(copy) = Copies::take(copies.as_ref(), messages.len() as u64) else {
-                self.memory_check_at = Some(now + COPY_RETRY_INTERVAL);
+                let retry = &mut self.memory_retry;
+                self.memory_check_at = copies.as_ref().map(|it| it.retry_at(retry, now));
                 if at == 0 {
                     self.awaited_memory_at = Some(now);
                 }

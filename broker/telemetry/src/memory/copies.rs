@@ -8,16 +8,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::Instant;
 
-use super::Pool;
 use super::intake::{
     LARGE_MESSAGE_BYTES, SENT_COPIES_PERCENT, SMALL_MESSAGE_BYTES_MAX, is_at_reserve_with,
 };
+use super::{MemoryRetry, Pool};
 use crate::metrics::{Gauge, Metrics};
-
-/// How often a copy that waits asks again, unless an outcome of its own publisher comes first.
-pub const COPY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The bytes of a broker's copies.
 #[derive(Debug, Default)]
@@ -112,6 +109,11 @@ impl Copies {
         let charged = Charged { of: Arc::clone(copies), bytes, is_own };
         charged.count(Gauge::add);
         Some(CopyCharge(Some(charged)))
+    }
+
+    /// When to ask again for a copy that must wait, unless an outcome of its publisher comes first.
+    pub fn retry_at(&self, retry: &mut MemoryRetry, now: Instant) -> Instant {
+        retry.next(&self.metrics.memory, now)
     }
 
     /// The publishes that have waited for a queue would otherwise all be copied when it is back. A

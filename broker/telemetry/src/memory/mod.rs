@@ -11,6 +11,7 @@ mod key_tables;
 mod monitor;
 mod overdraft;
 mod permits;
+mod retries;
 mod spare;
 mod stalled;
 mod system;
@@ -20,19 +21,20 @@ mod uploads;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-pub use copies::{COPY_RETRY_INTERVAL, Copies, CopyCharge, CopyTotals};
+pub use copies::{Copies, CopyCharge, CopyTotals};
 pub use full_queues::SpaceWait;
 pub use intake::{
     LARGE_MESSAGE_BYTES, SENT_PUBLISH_WEIGHT, SMALL_MESSAGE_BYTES_MAX, is_near_reserve,
 };
 pub use monitor::{Sources, watch};
 pub use permits::{DeliverySize, PermitWaiter, PlaceInLine};
+pub use retries::{MemoryRetry, RETRY_INTERVAL_MIN};
 pub use spare::{SHRINK_INTERVAL, SPARE_ENTRIES_MAX, free_if_large};
 pub use stalled::ClientOutput;
 pub use system::{MachineMemory, machine_memory};
 use tokio::sync::Notify;
 pub use transactions::TransactionMemory;
-pub use uploads::{UPLOAD_RETRY_INTERVAL, Upload, Uploader};
+pub use uploads::{Upload, Uploader};
 
 use super::metrics::Gauge;
 
@@ -168,6 +170,7 @@ pub struct Memory {
     /// waiter at a time.
     pub answers_read: Notify,
     pub permits: permits::Permits,
+    latest_retry: retries::LatestRetry,
     pub uploads: uploads::Uploads,
     pub copies: copies::CopyTotals,
     pub full_queues: full_queues::FullQueues,

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bellwether_admission::{MessageOutline, MessagePermit};
 use bellwether_amqp::message::{self, Imported};
@@ -29,8 +29,6 @@ use bellwether_frontends_common::topology::is_retain_request;
 const PUBLISH: (u16, u16) = (60, 40);
 /// The same, as a method frame begins with it.
 const PUBLISH_PREFIX: [u8; 4] = [0, 60, 0, 40];
-/// How often a channel that waits for memory checks it.
-const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The message that a channel is receiving.
 #[derive(Default)]
@@ -185,7 +183,7 @@ impl Channel {
         let is_over_credit = cx.outbound.bytes() > 2 * cx.limits().producer_credit_bytes;
         let is_held = cx.client.service.catalog.routing_gate().holds_publish(cx.now);
         if cx.blocked_by_memory || is_over_credit || is_held {
-            self.retry_after(frame(payload), cx, check_memory_later());
+            self.retry_later(frame(payload), cx);
             return Ok(());
         }
         let caught_up = self.is_caught_up.then_some(&self.flushed);
@@ -193,7 +191,7 @@ impl Channel {
             Lookup::Found(address) => {
                 let catalog = &cx.client.service.catalog;
                 if address.mandatory && catalog.awaits_subscribers(&address.route.queues) {
-                    self.retry_after(frame(payload), cx, check_memory_later());
+                    self.retry_later(frame(payload), cx);
                 } else {
                     self.incoming.expected = Expected::Header(address);
                 }
@@ -291,7 +289,7 @@ impl Channel {
         if may_wait && !cx.uploader.has_room_for(body_size) {
             self.incoming.memory_wait = Some(MemoryWait::after(earlier_wait.as_ref(), cx));
             self.incoming.expected = Expected::Header(address);
-            self.retry_after(Frame::Header { channel: 0, payload }, cx, check_memory_later());
+            self.retry_later(Frame::Header { channel: 0, payload }, cx);
             return Ok(());
         }
         // A confirm would claim that a queue which may exist has stored the message (G1).
@@ -305,6 +303,15 @@ impl Channel {
             size => self.incoming.expected = Expected::Body(publish, size),
         }
         Ok(())
+    }
+
+    /// Handles `frame` again when the connection next looks for memory.
+    fn retry_later(&mut self, frame: Frame, cx: &mut Context) {
+        let due = tokio::time::sleep_until(cx.memory_check_at().into());
+        self.retry_after(frame, cx, async move {
+            due.await;
+            Ok(())
+        });
     }
 
     #[cold]
@@ -348,7 +355,7 @@ impl Channel {
             }
             Added::Incomplete => {}
             Added::NoMemory => {
-                self.retry_after(Frame::Body { channel: 0, payload }, cx, check_memory_later());
+                self.retry_later(Frame::Body { channel: 0, payload }, cx);
             }
         }
         self.incoming.expected = Expected::More(partial);
@@ -513,9 +520,4 @@ impl Channel {
 #[inline]
 fn is_publish(frame: &Frame) -> bool {
     matches!(frame, Frame::Method { payload, .. } if payload.starts_with(&PUBLISH_PREFIX))
-}
-
-async fn check_memory_later() -> Result<(), Exception> {
-    tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
-    Ok(())
 }

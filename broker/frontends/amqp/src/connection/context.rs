@@ -12,7 +12,7 @@ use bellwether_cluster::stats::{ClientMeters, ConnectionConsumers, ExchangeCount
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::shard::input::PublishOrigin;
-use bellwether_telemetry::memory::Uploader;
+use bellwether_telemetry::memory::{MemoryRetry, Uploader};
 use bellwether_telemetry::overshoot::Overshoot;
 use bytes::BytesMut;
 use futures::future::BoxFuture;
@@ -63,6 +63,7 @@ pub(crate) struct Context {
     pub consumer_index: Option<ConnectionConsumers>,
     /// A publish is waiting for the memory alarm to clear.
     pub blocked_by_memory: bool,
+    pub memory_retry: MemoryRetry,
     /// Keeps the publishes without confirms waiting at a cap.
     pub holder: Arc<Holder>,
     /// Set for the target of a shovel within the virtual host.
@@ -83,6 +84,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// When a connection that waits for memory asks again.
+    pub fn memory_check_at(&mut self) -> Instant {
+        self.memory_retry.next(&self.client.service.metrics.memory, self.now)
+    }
+
     pub fn overshoot(&self) -> &Overshoot {
         self.link_overshoot.as_ref().unwrap_or(&self.client.inbox_budget.overshoot)
     }

@@ -27,7 +27,7 @@ use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::stats::{CountedConnection, Registration};
 use bellwether_protocol::names::VirtualHost;
-use bellwether_telemetry::memory::{MemoryCharge, Pool, UPLOAD_RETRY_INTERVAL, Uploader};
+use bellwether_telemetry::memory::{MemoryCharge, MemoryRetry, Pool, Uploader};
 use bytes::{Bytes, BytesMut};
 use close::Ending;
 use context::{Capabilities, Inbox};
@@ -165,6 +165,7 @@ impl Connection {
             meters: Default::default(),
             consumer_index: None,
             blocked_by_memory: false,
+            memory_retry: MemoryRetry::default(),
             holder,
             link_overshoot: None,
             received_bytes: 0,
@@ -275,7 +276,7 @@ impl Connection {
     async fn wait(&mut self, reads: bool) -> Result<(), Ending> {
         let timers = self.timed.values().copied().chain(self.cx.outbound.wake_at());
         let check_at = self.waiting_publish.as_ref().map(|_| self.cx.now + ROOM_CHECK_INTERVAL);
-        let retry_at = self.input.is_waiting().then(|| self.cx.now + UPLOAD_RETRY_INTERVAL);
+        let retry_at = self.input.is_waiting().then(|| self.cx.memory_check_at());
         let wake_at =
             timers.chain(check_at).chain(retry_at).fold(self.cx.health.next_check(), Instant::min);
         let socket = &mut self.socket;

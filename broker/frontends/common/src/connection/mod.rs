@@ -24,6 +24,7 @@ use bellwether_cluster::stats::{
 use bellwether_protocol::client::stats::{ClientKind, ConnectionStats};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_shard::publish::RETRY_TIMEOUT;
+use bellwether_telemetry::memory::MemoryRetry;
 use bytes::BytesMut;
 pub use publishing::{AtLimit, Confirm};
 use tokio::sync::oneshot;
@@ -32,7 +33,6 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 pub use unordered::{Answered, Ticket};
 
-use super::MEMORY_CHECK_INTERVAL;
 use super::arrival::{Admitted, Arrival};
 use super::inbox::Inbox;
 use super::socket::{Socket, Transfer};
@@ -92,6 +92,7 @@ pub struct Connection {
     output_memory: OutputMemory,
     health: Health,
     flood: FloodLimit,
+    memory_retry: MemoryRetry,
     /// Whether the last poll read from the socket.
     is_reading: bool,
     /// The last read filled the buffer, so other tasks run before the next one.
@@ -155,6 +156,7 @@ impl Connection {
             output_memory,
             health: Health::new(now),
             flood: FloodLimit::default(),
+            memory_retry: MemoryRetry::default(),
             is_reading: false,
             must_yield: false,
             empty_reads: 0,
@@ -369,12 +371,17 @@ impl Connection {
             due = due.min(wake_at);
         }
         if was_blocked || !has_memory {
-            due = due.min(self.now + MEMORY_CHECK_INTERVAL);
+            due = due.min(self.memory_check_at());
         }
         if self.signals.timer.deadline().into_std() != due {
             self.signals.timer.as_mut().reset(due.into());
         }
         self.signals.timer.as_mut().poll(task).map(Ok)
+    }
+
+    /// When a connection that waits for memory asks again.
+    pub fn memory_check_at(&mut self) -> Instant {
+        self.memory_retry.next(&self.client.service.metrics.memory, self.now)
     }
 
     /// Writes and also reads, so that a steady stream of deliveries cannot keep acks unread.

@@ -32,7 +32,7 @@ use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{Dispatch, LeaderTerm, Leadership};
 use bellwether_shard::retry_floors::Generation;
-use bellwether_telemetry::memory::{COPY_RETRY_INTERVAL, Copies, CopyCharge, SpaceWait};
+use bellwether_telemetry::memory::{Copies, CopyCharge, MemoryRetry, SpaceWait};
 use bellwether_telemetry::metrics::Metrics;
 use bellwether_telemetry::traces::{Parent, Traces};
 use dead_letters::DEAD_LETTER_TOKENS;
@@ -127,6 +127,7 @@ pub struct Outbound {
     metrics: Option<Arc<Metrics>>,
     /// Set while a lane waits for memory for its copy of a batch.
     memory_check_at: Option<Instant>,
+    memory_retry: MemoryRetry,
     last_token: u64,
     /// Sealed batches by their first sequence number.
     pending: FxHashMap<u64, Pending>,
@@ -157,6 +158,7 @@ impl Outbound {
             attempts: FxHashMap::default(),
             metrics: None,
             memory_check_at: None,
+            memory_retry: MemoryRetry::default(),
             last_token: 0,
             pending: FxHashMap::default(),
             finished: Vec::new(),
@@ -358,7 +360,8 @@ impl Outbound {
         while let Some((batch, previous)) = lane.next(now) {
             let (exchange, messages) = batch.contents_for(queue);
             let Some(copy) = Copies::take(batch.copies.as_ref(), messages.len() as u64) else {
-                self.memory_check_at = Some(now + COPY_RETRY_INTERVAL);
+                let retry = &mut self.memory_retry;
+                self.memory_check_at = batch.copies.as_ref().map(|it| it.retry_at(retry, now));
                 return;
             };
             self.last_token += 1;

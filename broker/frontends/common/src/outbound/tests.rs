@@ -561,7 +561,7 @@ fn a_fanout_without_spare_memory_reaches_each_queue_once_and_in_order_across_fai
     }
     outbound.dispatch(now, &cluster);
     assert_eq!(cluster.in_flight.borrow().len(), 2, "each batch has one copy");
-    assert_eq!(outbound.wake_at(), Some(now + COPY_RETRY_INTERVAL));
+    assert_eq!(outbound.wake_at(), Some(now + bellwether_telemetry::memory::RETRY_INTERVAL_MIN));
     while outbound.bytes() > 0 {
         for attempt in cluster.in_flight.take() {
             let result = cluster.store(&attempt);

@@ -8,12 +8,11 @@ use std::task::{Context, Poll, ready};
 
 use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::listener::Duplex;
-use bellwether_telemetry::memory::{MemoryCharge, Pool, Uploader};
+use bellwether_telemetry::memory::{MemoryCharge, MemoryRetry, Pool, Uploader};
 use bellwether_telemetry::metrics::Metrics;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-use crate::MEMORY_CHECK_INTERVAL;
 use crate::partial_frame::PartialFrame;
 
 /// Input up to this size may be control messages, which do not show that a client is alive.
@@ -28,6 +27,7 @@ pub(super) struct Metered {
     large: PartialFrame,
     /// Set while a large message waits for memory.
     pause: Option<Pin<Box<Sleep>>>,
+    retry: MemoryRetry,
     /// The largest message since the codec was created, whose buffer it keeps.
     buffer: MemoryCharge,
     pub unwritten: MemoryCharge,
@@ -46,6 +46,7 @@ impl Metered {
             partial: 0,
             large: PartialFrame::new(metrics, uploader, config),
             pause: None,
+            retry: MemoryRetry::default(),
             buffer: MemoryCharge::new(metrics, Pool::Connections, 0),
             unwritten: MemoryCharge::new(metrics, Pool::Outboxes, 0),
         }
@@ -87,7 +88,8 @@ impl AsyncRead for Metered {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         while !this.large.update(this.partial).map_err(io::Error::other)? {
-            let pause = this.pause.insert(Box::pin(tokio::time::sleep(MEMORY_CHECK_INTERVAL)));
+            let due = this.large.uploader().retry_at(&mut this.retry);
+            let pause = this.pause.insert(Box::pin(tokio::time::sleep_until(due)));
             ready!(pause.as_mut().poll(task));
         }
         this.pause = None;

@@ -1,6 +1,6 @@
 //! A fanout whose copies wait for memory keeps its order and its confirm (G1, G5).
 
-use bellwether_telemetry::memory::{COPY_RETRY_INTERVAL, PoolLimits};
+use bellwether_telemetry::memory::{PoolLimits, RETRY_INTERVAL_MIN};
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn an_outcome_lets_the_next_queue_have_its_copy_and_the_confirm_waits_for_both()
     world.publish(1, 2_000, &[ORDERS, AUDIT]);
     world.publish(2_001, 1, &[AUDIT]);
     assert_eq!(world.dispatch(), [seen(1, 1, None, false)]);
-    assert_eq!(world.publisher.wake_at(), Some(world.now + COPY_RETRY_INTERVAL));
+    assert_eq!(world.publisher.wake_at(), Some(world.now + RETRY_INTERVAL_MIN));
     world.answer(ORDERS, 1, Ok(()));
     assert_eq!(world.confirmed(), []);
     assert_eq!(world.dispatch(), [seen(1, 1, None, false), seen(1, 2_001, Some(2_000), false)]);
@@ -45,7 +45,7 @@ fn waiting_for_a_copy_does_not_count_toward_the_timeout() {
     let mut world = world();
     world.publish(1, 2_000, &[ORDERS, AUDIT]);
     world.dispatch();
-    world.passes(RETRY_TIMEOUT - COPY_RETRY_INTERVAL);
+    world.passes(RETRY_TIMEOUT - RETRY_INTERVAL_MIN);
     assert_eq!(world.dispatch(), []);
     world.answer(ORDERS, 1, Ok(()));
     world.passes(RETRY_TIMEOUT / 2);

@@ -20,11 +20,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::intake::has_room_for_message;
-use super::{LARGE_MESSAGE_BYTES, MIB, MemoryCharge, Pool, is_near_reserve};
+use super::{LARGE_MESSAGE_BYTES, MIB, MemoryCharge, MemoryRetry, Pool, is_near_reserve};
 use crate::metrics::Metrics;
-
-/// How often an upload that waits asks again.
-pub const UPLOAD_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A broker has one turn per lane for this much of the pool, which is four of the largest messages.
 const POOL_BYTES_PER_TURN: u64 = 64 * MIB;
@@ -152,6 +149,11 @@ impl Uploader {
     fn may_use_reserve(&self) -> bool {
         !self.metrics.memory.full_queues.is_empty()
             && !self.shared.is_for_full_queue.load(Ordering::Relaxed)
+    }
+
+    /// When an upload that waits asks again.
+    pub fn retry_at(&self, retry: &mut MemoryRetry) -> Instant {
+        retry.next(&self.metrics.memory, Instant::now().into_std()).into()
     }
 
     /// Counts bytes that a WebSocket has received. The protocol above it sees only whole messages.
