@@ -28,7 +28,7 @@ previous_release=81939a52
 
 # The short tier runs every test of these crates, and the named tests of the simulator and of
 # integration-tests. --all leaves them out of its second part.
-short_crates=(protocol coordinator client log queue replication routing topics journal
+short_crates=(protocol coordinator client log options queue replication routing topics journal
     amqp amqp10 mqtt stomp stream)
 short_simulations=(
     histories::regression_seeds_violate_no_guarantee

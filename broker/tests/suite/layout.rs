@@ -10,6 +10,7 @@ type Imports = BTreeMap<String, BTreeSet<String>>;
 
 /// The directories of the broker's crates by layer, lowest first.
 const LAYERS: &[&[&str]] = &[
+    &["core/options"],
     &["core/log", "core/routing", "core/topics", "codec/amqp", "identity"],
     &[
         "core/journal",

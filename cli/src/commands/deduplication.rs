@@ -1,8 +1,8 @@
 //! The flags that turn on deduplication by key, for queues, streams, exchanges and policies.
 
-use bellwether_amqp::options::{BY_MESSAGE_ID, key};
 use bellwether_client::Deduplication;
 use bellwether_management::operations::deduplication::MESSAGE_ID_CONDITION;
+use bellwether_options::{BY_MESSAGE_ID, key};
 use clap::Args;
 use serde_json::{Map, Value, json};
 

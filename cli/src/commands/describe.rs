@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bellwether_amqp::options::{Kind, OVERRIDDEN_PREFIX, Spec, key};
 use bellwether_client::admin::{Placement, PlacementChange, TaintNote};
 use bellwether_client::stats::{DeduplicationStats, QueueStats};
 use bellwether_client::{
@@ -10,6 +9,7 @@ use bellwether_client::{
 };
 use bellwether_management::operations::deduplication;
 use bellwether_management::operations::option_text::retries_text;
+use bellwether_options::{Kind, OVERRIDDEN_PREFIX, Spec, key};
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::{Value, json};
 

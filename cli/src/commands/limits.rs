@@ -1,10 +1,10 @@
 //! Queue option flags shared by `queue declare` and `policy set`: TTL, length and delivery limits,
 //! priorities, retry delays and dead-lettering.
 
-use bellwether_amqp::options::DEFAULT_RETRIES;
 use bellwether_client::{
     DeadLetters, ExchangeName, Overflow, QueueLimits, RetryDelays, RoutingKey,
 };
+use bellwether_options::DEFAULT_RETRIES;
 use bellwether_protocol::message::PRIORITY_MAX;
 use clap::{Args, ValueEnum};
 

@@ -1,11 +1,11 @@
 //! `bellwether operator-policy`: manages the policies that cap what applications declare.
 
-use bellwether_amqp::options::key;
 use bellwether_client::Client;
 use bellwether_client::admin::{Component, Parameter, ParameterName};
 use bellwether_coordinator::users::Pattern;
 use bellwether_definitions::{parameter, pattern};
 use bellwether_management::operations::policy_preview::Rule;
+use bellwether_options::key;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

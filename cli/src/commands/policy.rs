@@ -1,7 +1,6 @@
 //! `bellwether policy`: manages policies, which apply options to queues and exchanges by name
 //! pattern.
 
-use bellwether_amqp::options::{further_keys, key, retries_json, set_further_keys};
 use bellwether_client::admin::{PolicyDetails, Put};
 use bellwether_client::{Client, ExchangeName, Policy, PolicyName, PolicyOptions, RoutingKey};
 use bellwether_coordinator::users::Pattern;
@@ -9,6 +8,7 @@ use bellwether_definitions::pattern;
 use bellwether_definitions::policy::{definition, parse};
 use bellwether_management::operations::option_text::policy_options;
 use bellwether_management::operations::policy_preview::Rule;
+use bellwether_options::{further_keys, key, retries_json, set_further_keys};
 use bellwether_protocol::stream::interval_text;
 use bellwether_shard::names::QueueKind;
 use clap::{Args, Subcommand};

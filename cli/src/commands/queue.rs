@@ -1,10 +1,10 @@
 //! `bellwether queue`: declares and binds queues, and dispatches the other queue subcommands.
 
-use bellwether_amqp::options::retries_json;
 use bellwether_client::{
     Binding, Client, ExchangeName, GroupBy, Lifetime, QueueClass, QueueName, QueueOptions,
     QueueSummary, RoutingKey,
 };
+use bellwether_options::retries_json;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 

@@ -1,9 +1,9 @@
 //! `bellwether queue update`: changes a queue's options in place.
 
-use bellwether_amqp::options::{RETRIES, key};
 use bellwether_client::{Client, ExchangeName, QueueName, RetryDelays, RoutingKey};
 use bellwether_management::operations::option_text::retries_text;
 use bellwether_management::operations::queue_update::{Change, UpdatePreview, Values};
+use bellwether_options::{RETRIES, key};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 

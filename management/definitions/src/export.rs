@@ -1,8 +1,8 @@
 //! Export in a form that both RabbitMQ 4 and [`crate::Import`] accept.
 
-use bellwether_amqp::options::{DEDUPLICATION_KEYS, QueueType, Spec, key};
 use bellwether_client::admin::{Account, PolicyDetails, VirtualHostSummary};
 use bellwether_client::{Binding, Destination, VirtualHost};
+use bellwether_options::{DEDUPLICATION_KEYS, QueueType, Spec, key};
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use bellwether_amqp::Exception;
-use bellwether_amqp::options::integer;
 pub use bellwether_amqp::table_of as table;
 use bellwether_client::InvalidName;
+use bellwether_options::integer;
 use serde_json::{Map, Value};
 
 /// Why a definition cannot be converted.

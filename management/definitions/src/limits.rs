@@ -1,10 +1,10 @@
 //! The limits of virtual hosts and users in RabbitMQ's JSON form.
 
-use bellwether_amqp::options::read_limits;
 use bellwether_client::Client;
 use bellwether_client::admin::{
     Account, AccountUpdate, Component, ManageError, Parameter, ParameterName, Put, UserName, limit,
 };
+use bellwether_options::read_limits;
 use serde_json::{Map, Value, json};
 
 use crate::json::Invalid;

@@ -1,15 +1,15 @@
 //! Policies in RabbitMQ's JSON form.
 
-use bellwether_amqp::options::{
-    DEDUPLICATION_KEYS, Kind, PolicySettings, READS_DEDUPLICATION, Spec, UPSTREAM_KEYS,
-    further_keys, integer, key, set_further_keys, upstream_choice,
-};
 use bellwether_client::admin::{ApplyTo, PolicyDetails};
 use bellwether_client::{
     ExchangeName, Policy, PolicyName, PolicyOptions, QueueLimits, VirtualHost,
 };
 use bellwether_coordinator::records::LimitsJson;
 use bellwether_coordinator::users::Pattern;
+use bellwether_options::{
+    DEDUPLICATION_KEYS, Kind, PolicySettings, READS_DEDUPLICATION, Spec, UPSTREAM_KEYS,
+    further_keys, integer, key, set_further_keys, upstream_choice,
+};
 use serde_json::{Map, Value, json};
 
 use crate::json::{Fields, Invalid, present};
@@ -265,10 +265,8 @@ mod tests {
         let host = VirtualHost::default();
         let body = json!({"pattern": "^a", "definition": {"delivery-limit": 3}});
         let mut native = PolicyDetails::from(parse("p", &body).unwrap().details.policy);
-        let backoff = bellwether_client::RetryDelays {
-            first_ms: 5,
-            ..bellwether_amqp::options::DEFAULT_RETRIES
-        };
+        let backoff =
+            bellwether_client::RetryDelays { first_ms: 5, ..bellwether_options::DEFAULT_RETRIES };
         native.policy.options.limits.retries = Some(backoff);
         let mut shown = to_json(&native, &host);
         shown["definition"]["consumer-timeout"] = 9.into();

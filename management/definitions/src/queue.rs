@@ -1,10 +1,10 @@
 //! Queues in RabbitMQ's JSON form. A queue is created as an AMQP client would create it, so an
 //! application's later declare with the same arguments succeeds.
 
-use bellwether_amqp::options::{Kind, RETRIES, Settings, Spec, earlier, integer, retries_json};
 use bellwether_amqp::{arguments_json, queue_options};
 use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::{Client, DeclareError, QueueName, QueueOptions, QueueUpdate, VirtualHost};
+use bellwether_options::{Kind, RETRIES, Settings, Spec, earlier, integer, retries_json};
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use serde_json::{Map, Value, json};
 

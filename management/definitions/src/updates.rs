@@ -7,7 +7,7 @@ use bellwether_client::stats::{QueueQuery, QueueStats};
 use bellwether_client::{Client, QueryError, QueueName};
 use serde_json::{Map, Value};
 
-/// See [`bellwether_amqp::options::earlier`].
+/// See [`bellwether_options::earlier`].
 pub type EarlierValues = Map<String, Value>;
 
 /// Empty if the queue was never updated.

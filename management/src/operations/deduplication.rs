@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use bellwether_amqp::options::key;
 use bellwether_client::stats::{DeduplicationStats, QueueStats};
+use bellwether_options::key;
 use serde_json::{Value, json};
 
 use super::diagnosis::Explanation;

@@ -1,11 +1,11 @@
 //! Updating a queue's options: what would change and what that would destroy, before it is done.
 
-use bellwether_amqp::options::{Update, key, updatable_values};
 use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::stats::QueueStats;
 use bellwether_client::{Client, QueueUpdate};
 use bellwether_definitions::Invalid;
 use bellwether_definitions::policy_effect::{DeclaredQueue, Loss};
+use bellwether_options::{Update, key, updatable_values};
 use serde_json::{Map, Value, json};
 
 /// Options by key, in the form of an update.

@@ -10,7 +10,6 @@ mod exception;
 mod frame;
 pub mod message;
 mod method;
-pub mod options;
 mod properties;
 mod table;
 mod wire;

@@ -1,8 +1,8 @@
 //! The headers that describe a queue or a consumer. All headers are text, so each argument gets the
 //! type that AMQP expects.
 
-use bellwether_amqp::options::{Kind, Spec, is_deduplication_argument};
 use bellwether_amqp::{Exception, Field, Table};
+use bellwether_options::{Kind, Spec, is_deduplication_argument};
 
 use crate::frame::{flag, number};
 use crate::{Command, Frame, invalid};

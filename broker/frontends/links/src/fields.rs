@@ -3,9 +3,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use bellwether_amqp::options::integer;
 use bellwether_amqp::{Table, table_of};
 use bellwether_coordinator::records::has_masked_password;
+use bellwether_options::integer;
 use bellwether_protocol::names::{NAME_BYTES_MAX, RoutingKey};
 use bellwether_shovel::{AckMode, Uri};
 use serde_json::{Map, Value};

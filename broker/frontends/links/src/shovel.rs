@@ -1,8 +1,8 @@
 //! Reads the definition of a shovel.
 
 use bellwether_amqp::BasicProperties;
-use bellwether_amqp::options::integer;
 use bellwether_coordinator::records::LinkTerms;
+use bellwether_options::integer;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shovel::{
     AckMode, DeleteAfter, Kind, Link, QueueEnd, Shovel, ShovelSource, ShovelTarget, Uri,

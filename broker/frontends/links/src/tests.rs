@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use bellwether_amqp::options::key;
 use bellwether_cluster::metadata::{Federated, LinkSources};
 use bellwether_coordinator::records::LinkTerms;
+use bellwether_options::key;
 use bellwether_protocol::client::stats::LinkKind;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::VirtualHost;

@@ -1,9 +1,9 @@
 //! Reads upstreams and upstream sets, and finds the upstreams that a policy chooses.
 
-use bellwether_amqp::options::key;
 use bellwether_amqp::{Field, Table};
 use bellwether_coordinator::records::{LinkTerms, ParametersRecord, StoredParameter};
 use bellwether_coordinator::users::Pattern;
+use bellwether_options::key;
 use bellwether_protocol::client::Component;
 use bellwether_protocol::client::stats::LinkKind;
 use bellwether_protocol::message::TTL_MS_MAX;

@@ -1,10 +1,10 @@
 //! Finding, creating, deleting and querying streams and super streams. These requests need nothing
 //! of the session.
 
-use bellwether_amqp::options::{ARGUMENT_PREFIX, Kind, QueueType, Spec};
 use bellwether_amqp::{Field, Method, Table};
 use bellwether_frontends_common::errors::{not_found, queue_name};
 use bellwether_frontends_common::topology::Client;
+use bellwether_options::{ARGUMENT_PREFIX, Kind, QueueType, Spec};
 use bellwether_protocol::client::Request;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::QueueId;

@@ -1,12 +1,12 @@
 //! A queue's effective definition: its stored definition and its policy go through the option
 //! resolver, and the result comes back in the form that the shards use.
 
-pub use bellwether_amqp::options::DEFAULT_EXPIRES_ARGUMENT;
-use bellwether_amqp::options::{
+use bellwether_coordinator::records::{OperatorCap, QueueBehavior, QueueDefinition};
+pub use bellwether_options::DEFAULT_EXPIRES_ARGUMENT;
+use bellwether_options::{
     DEFAULT_RETRIES, OVERRIDDEN_PREFIX, PolicySettings, QueueType, RETRY_KEYS, Settings, cap,
     default_delivery_limit, key, overridden_keys, resolve,
 };
-use bellwether_coordinator::records::{OperatorCap, QueueBehavior, QueueDefinition};
 use bellwether_protocol::client::{
     Lifetime, Overflow, PolicyBatch, QueueLimits, QueueOptions, RetryDelays,
 };

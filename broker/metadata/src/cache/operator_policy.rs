@@ -1,8 +1,8 @@
 //! An operator policy: caps on the options of the queues whose names match a pattern. It is stored
 //! as a parameter, in RabbitMQ's form.
 
-use bellwether_amqp::options::{integer, read_operator_definition};
 use bellwether_coordinator::users::rabbitmq_pattern;
+use bellwether_options::{integer, read_operator_definition};
 use bellwether_protocol::client::ApplyTo;
 use serde_json::{Map, Value, json};
 

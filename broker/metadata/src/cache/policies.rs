@@ -6,7 +6,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use bellwether_amqp::options::{PolicySettings, Settings, key};
 use bellwether_coordinator::coordinator::Path;
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
@@ -14,6 +13,7 @@ use bellwether_coordinator::records::{
     StagedPolicies, StoredParameter,
 };
 use bellwether_coordinator::users::Pattern;
+use bellwether_options::{PolicySettings, Settings, key};
 use bellwether_protocol::client::{
     ApplyTo, Component, ExchangeOptions, Overflow, Policy, PolicyDetails, limit,
 };

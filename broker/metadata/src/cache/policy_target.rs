@@ -1,7 +1,7 @@
 //! Which policies and operator policies can apply to a queue, whatever their patterns.
 
-use bellwether_amqp::options::{Ignored, PolicySettings, QueueType, key};
 use bellwether_coordinator::records::QueueDefinition;
+use bellwether_options::{Ignored, PolicySettings, QueueType, key};
 use bellwether_protocol::client::ApplyTo;
 use bellwether_shard::names::QueueKind;
 

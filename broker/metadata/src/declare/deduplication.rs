@@ -1,8 +1,8 @@
 //! Declaring deduplicating queues and policies. Releases up to 0.1.4 accepted any value for the
 //! arguments, so only the creation of a queue checks them.
 
-use bellwether_amqp::options::{Settings, deduplication_arguments, is_deduplication_argument, key};
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
+use bellwether_options::{Settings, deduplication_arguments, is_deduplication_argument, key};
 use bellwether_protocol::deduplication::Deduplication;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 

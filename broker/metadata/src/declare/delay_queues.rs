@@ -7,10 +7,10 @@
 //!
 //! `amq.topic` gets a delay queue with the first scheduled message for its topic log.
 
-use bellwether_amqp::options::is_deduplication_argument;
 use bellwether_coordinator::coordinator::Write;
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
+use bellwether_options::is_deduplication_argument;
 use bellwether_protocol::client::{DeadLetters, Lifetime, QueueOptions};
 use bellwether_protocol::delayed_exchange::{
     DELAY_QUEUE_PREFIX, DELAYED_TYPE, delay_queue_of, exchange_of_delay_queue,

@@ -1,7 +1,7 @@
 //! Declaring grouped queues: the options that cannot be combined with groups, and redeclarations.
 
-use bellwether_amqp::options::Kind;
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
+use bellwether_options::Kind;
 use bellwether_protocol::client::QueueOptions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;

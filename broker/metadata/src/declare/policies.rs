@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use bellwether_amqp::options::{PolicySettings, key};
 use bellwether_coordinator::coordinator::{Coordinator, Document, Path, Write};
 use bellwether_coordinator::paths;
 pub use bellwether_coordinator::records::POLICIES_MAX;
 use bellwether_coordinator::records::{PoliciesRecord, RecordError};
 use bellwether_coordinator::users::Pattern;
+use bellwether_options::{PolicySettings, key};
 use bellwether_protocol::client::{
     ApplyTo, DeadLetters, Lifetime, Policy, PolicyDetails, PolicyOptions, PutOutcome, QueueLimits,
     QueueOptions,

@@ -1,7 +1,7 @@
 //! Queue limits (message TTL, delivery limit, maximum length, priorities, retries) and dead-
 //! lettering options: validation and comparison.
 
-use bellwether_amqp::options::DEFAULT_DELIVERY_LIMIT;
+use bellwether_options::DEFAULT_DELIVERY_LIMIT;
 use bellwether_protocol::client::{DeadLetters, Overflow, QueueLimits, QueueOptions, RetryDelays};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::POSITION_MAX;

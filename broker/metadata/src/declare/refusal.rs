@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use bellwether_amqp::options::{DEDUPLICATION_KEYS, Settings};
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
+use bellwether_options::{DEDUPLICATION_KEYS, Settings};
 use bellwether_protocol::client::QueueOptions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::QueueName;

@@ -1,7 +1,7 @@
 //! Declaring streams: the options that a stream cannot have, and redeclarations.
 
-use bellwether_amqp::options::{Kind, QueueType, Settings, Spec};
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
+use bellwether_options::{Kind, QueueType, Settings, Spec};
 use bellwether_protocol::client::{Lifetime, QueueLimits, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};

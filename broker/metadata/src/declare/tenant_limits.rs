@@ -1,12 +1,12 @@
 //! Validating and storing a virtual host's limits and operator policies. They share a document with
 //! its links, but not the limit on its size, so a tenant's shovels cannot keep them out.
 
-use bellwether_amqp::options::{key, read_limits};
 use bellwether_coordinator::coordinator::{Document, Path};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     LinkTerms, OPERATOR_POLICIES_MAX, ParametersRecord, StoredParameter, UnknownFields,
 };
+use bellwether_options::{key, read_limits};
 use bellwether_protocol::client::{Component, Parameter, PutOutcome, limit};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;

@@ -6,10 +6,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bellwether_amqp::ARGUMENTS_JSON_BYTES_MAX;
-use bellwether_amqp::options::{Update, earlier, key};
 use bellwether_coordinator::coordinator::{Coordinator, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::QueueDefinition;
+use bellwether_options::{Update, earlier, key};
 use bellwether_protocol::client::{QueueLimits, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;

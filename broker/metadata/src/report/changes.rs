@@ -1,10 +1,10 @@
 //! The events for changes of the metadata. Those of a deletion are described before it, while the
 //! cache still has the object and its bindings.
 
-use bellwether_amqp::options::PolicySettings;
 use bellwether_coordinator::coordinator::{Document, Write};
 use bellwether_coordinator::records::{AmqpDeclaration, ExchangeRecord, QueueDefinition};
 use bellwether_coordinator::users::UserRecord;
+use bellwether_options::PolicySettings;
 use bellwether_protocol::arguments::Argument;
 use bellwether_protocol::client::{Binding, Destination, PolicyDetails};
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bellwether_amqp::options::upstream_choice;
 use bellwether_coordinator::records::{BrokerRecord, ParametersRecord};
+use bellwether_options::upstream_choice;
 use bellwether_protocol::client::PolicyDetails;
 use bellwether_protocol::client::stats::LinkKind;
 use bellwether_protocol::ids::BrokerId;

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use bellwether_amqp::options::PolicySettings;
 use bellwether_amqp::{BasicProperties, Field, Method, Table};
 use bellwether_client::admin::{ApplyTo, PolicyDetails, Put};
 use bellwether_client::{Client, DeadLetters, Policy, PolicyName, QueueOptions};
 use bellwether_integration_tests::amqp::{Connection, Event, Route, Scope};
 use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::eventually::eventually;
+use bellwether_options::PolicySettings;
 use serde_json::{Value, json};
 
 use super::{TIMEOUT, body, closed, connect, consume_with, get, publish, start, table};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_amqp::options::{
-    Settings, deduplication_arguments, is_deduplication_argument, is_updatable_argument, key,
-};
 use bellwether_amqp::{hash_exchange, is_deduplicating, is_delayed};
 use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::{Client, Destination, ExchangeKind};
+use bellwether_options::{
+    Settings, deduplication_arguments, is_deduplication_argument, is_updatable_argument, key,
+};
 use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::{
     DELAYED_TYPE, DELAYED_TYPE_ARGUMENT, exchange_of_delay_queue,

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_amqp::options::DEFAULT_DELIVERY_LIMIT;
 use bellwether_client::{
     Arguments, Binding, DeadLetters, Destination, ExchangeKind, ExchangeName, ExchangeOptions,
     Lifetime, Overflow, QueueClass, QueueLimits, QueueName, QueueOptions, RoutingKey,
@@ -13,6 +12,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_definitions::updates::EarlierValues;
 use bellwether_management::operations::option_text::retries_text;
+use bellwether_options::DEFAULT_DELIVERY_LIMIT;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::amqp::AmqpJson;
@@ -380,7 +380,7 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
         return Err(format!("paused lists {queue:?}, which is no queue of this file; remove it"));
     }
     for (queue, values) in &wanted.earlier_values {
-        bellwether_amqp::options::earlier::parse(&serde_json::json!(values).to_string())
+        bellwether_options::earlier::parse(&serde_json::json!(values).to_string())
             .map_err(|why| format!("earlier_values of queue {queue:?}: {why}"))?;
     }
     for (queue, placement) in &wanted.placements {

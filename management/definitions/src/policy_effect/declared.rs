@@ -1,9 +1,9 @@
 //! A queue's declaration, whether the queue exists or is only planned.
 
-use bellwether_amqp::options::{QueueType, Settings};
 use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::stats::QueueStats;
 use bellwether_client::{QueueName, QueueOptions};
+use bellwether_options::{QueueType, Settings};
 use serde_json::Value;
 
 /// What decides which policies apply to a queue, and what they leave of its options.

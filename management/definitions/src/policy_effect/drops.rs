@@ -1,8 +1,8 @@
 //! The options with which a queue drops stored messages, from its declaration and the policies.
 
-use bellwether_amqp::options::{PolicySettings, QueueType, Settings, cap, key, resolve};
 use bellwether_client::Overflow;
 use bellwether_client::stats::QueueActivity;
+use bellwether_options::{PolicySettings, QueueType, Settings, cap, key, resolve};
 use bellwether_protocol::stream::interval_ms;
 
 use super::{DeclaredQueue, Rule, winner};

@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use bellwether_amqp::options::{
+use bellwether_client::admin::{ApplyTo, PolicyDetails};
+use bellwether_coordinator::users::Pattern;
+use bellwether_options::{
     DEFAULT_EXPIRES_ARGUMENT, Ignored, PolicySettings, RETRY_KEYS, cap, integer, key,
     overridden_keys, read_operator_definition, resolve,
 };
-use bellwether_client::admin::{ApplyTo, PolicyDetails};
-use bellwether_coordinator::users::Pattern;
 use serde_json::Value;
 
 use super::{DeclaredQueue, winner};

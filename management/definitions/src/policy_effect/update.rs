@@ -1,7 +1,7 @@
 //! What an update of one queue's declaration would destroy.
 
-use bellwether_amqp::options::{Update, key};
 use bellwether_client::Client;
+use bellwether_options::{Update, key};
 
 use super::{Additions, DeclaredQueue, DropLimits, Loss, ReadError, Situation};
 

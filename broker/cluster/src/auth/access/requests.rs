@@ -1,7 +1,7 @@
 //! The permissions and tags that each native request needs. Most requests name theirs in their row
 //! of the protocol's table. Those whose row says `Compound` have their checks here.
 
-use bellwether_amqp::options::Update;
+use bellwether_options::Update;
 use bellwether_protocol::client::{AmqpRequest, Destination, Permission, Request, UserTag};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 

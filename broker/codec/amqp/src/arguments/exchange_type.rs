@@ -8,8 +8,8 @@ use bellwether_protocol::hash_exchange::{HashExchange, HashInput, TYPE_ARGUMENT}
 use serde_json::{Map, Value};
 
 use super::{arguments_json, precondition_failed};
-use crate::options::{Settings, deduplication_arguments, key};
 use crate::{Exception, Field, Table};
+use bellwether_options::{Settings, deduplication_arguments, key};
 
 const HASH_HEADER: &str = "hash-header";
 const HASH_PROPERTY: &str = "hash-property";

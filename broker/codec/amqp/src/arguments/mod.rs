@@ -7,6 +7,8 @@ mod exchange_type;
 mod federation;
 mod json;
 mod queue;
+#[cfg(test)]
+mod queue_tests;
 pub(crate) mod reader;
 mod routing;
 

@@ -8,8 +8,8 @@ use bellwether_protocol::stream::STREAM_TYPE;
 use serde_json::Value;
 
 use super::{Lookup, field_json};
-use crate::options::{ARGUMENT_PREFIX, Kind, QUEUE_TYPES, SPECS, Settings, key};
 use crate::{Exception, Table};
+use bellwether_options::{ARGUMENT_PREFIX, Kind, QUEUE_TYPES, SPECS, Settings, key};
 
 /// The most replicas that a queue can have.
 const REPLICAS_MAX: u64 = 7;

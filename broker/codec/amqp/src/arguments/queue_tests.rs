@@ -6,9 +6,9 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde_json::{Map, Value, json};
 
-use super::QueueType::{Classic, Native, Quorum};
-use super::*;
 use crate::{Field, Table, arguments_json, queue_options};
+use bellwether_options::QueueType::{Classic, Native, Quorum};
+use bellwether_options::*;
 
 #[derive(Clone, Copy)]
 enum Winner {

@@ -145,7 +145,7 @@ pub struct Spec {
     /// `None` if it is not a policy key.
     policy_types: Option<Types>,
     /// Whether an invalid argument fails the declaration. Otherwise it is shown as ignored.
-    pub(crate) is_strict: bool,
+    pub is_strict: bool,
 }
 
 const fn spec(key: &'static str, kind: Kind, rule: Rule, types: Types) -> Spec {

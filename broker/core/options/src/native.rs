@@ -105,7 +105,8 @@ impl Settings {
 
     /// The limits that a declaration stores, and that a redeclare compares. Every queue type stores
     /// the default delivery limit, whether or not it applies.
-    pub(crate) fn stored_limits(&self) -> QueueLimits {
+    #[must_use]
+    pub fn stored_limits(&self) -> QueueLimits {
         let limits = self.limits();
         let default = self.has(key::DEAD_LETTER_EXCHANGE).then_some(DEFAULT_DELIVERY_LIMIT);
         QueueLimits { delivery_limit: limits.delivery_limit.or(default), ..limits }

@@ -61,8 +61,8 @@ pub fn overridden_keys(
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::{QueueType, cap, resolve};
     use super::*;
+    use crate::{QueueType, cap, resolve};
 
     #[test]
     fn only_keys_that_lose_to_another_value_are_listed() {

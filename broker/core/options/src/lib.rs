@@ -12,8 +12,6 @@ mod policy;
 mod resolve;
 mod settings;
 mod spec;
-#[cfg(test)]
-mod tests;
 mod update;
 
 pub use deduplication::{deduplication_arguments, is_deduplication_argument};
