@@ -1,6 +1,8 @@
 //! The queue options that travel as the arguments of an AMQP declaration: groups and deduplication.
 
-use bellwether_protocol::client::{AmqpDeclaration, Deduplication, QueueOptions};
+use bellwether_protocol::client::{
+    AmqpDeclaration, AmqpRequest, Deduplication, DryRun, QueueOptions, Request, Welcome,
+};
 use bellwether_protocol::deduplication::{DEDUPLICATING_TYPE, DeduplicateBy, KEY_HEADER};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
@@ -23,6 +25,21 @@ pub(crate) fn refuse_arguments(options: &QueueOptions, what: &str) -> Result<(),
         "{what} cannot have the options group_by and deduplication; omit them, or use declare_with"
     );
     Err(CallError::Refused(ErrorBody::not_done(ErrorCode::InvalidOption, text)))
+}
+
+/// Refuses a declaration whose `further` options the broker would skip.
+pub(crate) fn refuse_further(request: &Request, welcome: &Welcome) -> Option<ErrorBody> {
+    let (Request::DeclareQueue { options, .. }
+    | Request::DeclareEphemeral { options, .. }
+    | Request::Amqp(AmqpRequest::DeclareQueue { options, .. })
+    | Request::DryRun(DryRun::DeclareQueue { options, .. })) = request
+    else {
+        return None;
+    };
+    let (key, _) = options.further.first().filter(|_| !welcome.further_options)?;
+    let text =
+        format!("this broker cannot declare a queue with {key}; upgrade it, or use a policy");
+    Some(ErrorBody::not_done(ErrorCode::NotAllowed, text))
 }
 
 /// Moves the groups and the deduplication from `options` into a declaration. Its other arguments

@@ -81,6 +81,16 @@ impl QueueUpdate {
         self.with("cache-size", keys.map(signed))
     }
 
+    /// How long a consumer may hold a message.
+    pub fn consumer_timeout(self, timeout: Option<Duration>) -> Self {
+        self.with("consumer-timeout", timeout.map(millis))
+    }
+
+    /// Any option that an update can change, by its policy key.
+    pub fn option(self, key: &str, value: Option<&str>) -> Self {
+        self.with(key, value)
+    }
+
     /// An update in the form of the protocol. A restore also passes the queue's earlier values.
     #[doc(hidden)]
     pub fn of_json(values: Map<String, Value>, earlier_values: Option<Map<String, Value>>) -> Self {

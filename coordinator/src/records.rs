@@ -48,6 +48,7 @@ use bellwether_protocol::ids::{
     BrokerId, BrokerIncarnation, ClusterId, Epoch, Incarnation, Member, QueueId, StoreId,
 };
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
+use bellwether_protocol::unroutable::Unroutable;
 
 use crate::coordinator::Version;
 
@@ -188,6 +189,8 @@ pub struct QueueDefinition {
     pub dead_letters: DeadLetters,
     /// When the queue is deleted automatically.
     pub lifetime: Lifetime,
+    /// A native queue's options that have no field, by key. Needs format 15.
+    pub further: Vec<(String, String)>,
     /// The queue has had a consumer. Recorded only for auto-delete queues. For a delay queue, it has
     /// held the keys of an exchange.
     pub used: bool,
@@ -238,11 +241,7 @@ pub struct QueueBehavior {
     pub ignores_priorities: bool,
     /// The delivery limit is 0, although `limits` shows 1.
     pub forbids_requeue: bool,
-    /// Dead letters that no queue matches are dropped instead of kept.
-    pub drops_unroutable: bool,
-    /// Nobody has asked for `drops_unroutable`, so the queue keeps some of them within bounds: failed
-    /// jobs, and the mandatory messages of a delayed exchange.
-    pub keeps_failures: bool,
+    pub unroutable: Unroutable,
     /// AMQP publishes that the length limit refuses are dead-lettered.
     pub dead_letters_refused: bool,
     /// How long an AMQP client may hold a delivery.

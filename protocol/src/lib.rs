@@ -34,6 +34,7 @@ pub mod sent_key;
 pub mod sparkplug;
 pub mod stream;
 pub mod topic_log;
+pub mod unroutable;
 mod wire;
 
 pub use codec::{CodecError, FrameCodec};

@@ -9,7 +9,8 @@ use bellwether_client::{
 };
 use bellwether_management::operations::deduplication;
 use bellwether_management::operations::option_text::retries_text;
-use bellwether_options::{Kind, OVERRIDDEN_PREFIX, Spec, key};
+use bellwether_options::{Home, Kind, OVERRIDDEN_PREFIX, RETRY_KEYS, SPECS, Spec, key, value_text};
+use bellwether_protocol::message::TTL_MS_MAX;
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::{Value, json};
 
@@ -21,19 +22,13 @@ use super::table::{Table, grouped, listed, print_json, print_table};
 use crate::outcome::Failure;
 use crate::values::DurationArg;
 
-/// The options in effect that the native options lack, with the labels of their rows.
-const FURTHER_OPTIONS: [(&str, &str); 12] = [
+/// The labels of the rows that are not just an option's key with spaces.
+const LABELS: [(&str, &str); 6] = [
     (key::GROUP_BY, "grouped by"),
     (key::IGNORE_PRIORITIES, "ignores priorities"),
     (key::DEAD_LETTER_STRATEGY, "dead-letter strategy"),
-    (key::CONSUMER_TIMEOUT, "consumer timeout"),
     (key::RETRY_TYPE, "delayed retry"),
-    (key::RETRY_MIN, "delayed retry min"),
-    (key::RETRY_MAX, "delayed retry max"),
-    (key::RETRY_FACTOR, "delayed retry factor"),
-    (key::RETRY_JITTER, "delayed retry jitter"),
     (key::DEDUPLICATE_BY, "deduplicated by"),
-    (key::DEDUPLICATION_HEADER, "deduplication header"),
     (key::CACHE_TTL, "cache TTL"),
 ];
 
@@ -101,22 +96,28 @@ fn deduplication_stats(stats: &Stats) -> Option<DeduplicationStats> {
 }
 
 /// Rows for the further options, and for whatever is ignored.
-fn further_rows(stats: &Stats) -> Vec<(&'static str, String)> {
+fn further_rows(stats: &Stats) -> Vec<(String, String)> {
     let effective = effective_options(stats);
-    let options = FURTHER_OPTIONS.into_iter().filter_map(|(key, label)| {
-        let value = match (Spec::of_key(key)?.kind, effective.get(key)?) {
-            (Kind::Count(..), ms) => DurationArg::from_millis(ms.as_u64()?).to_string(),
-            (_, Value::String(text)) => text.clone(),
-            (_, other) => other.to_string(),
+    // A backoff has a row of its own.
+    let has_row = |key| {
+        key == key::DEDUPLICATION
+            || RETRY_KEYS.contains(&key) && effective[key::RETRY_TYPE].is_null()
+    };
+    let further = SPECS.iter().filter(|spec| spec.home != Home::Field && !has_row(spec.key));
+    let mut rows = Vec::from_iter(further.filter_map(|&Spec { key, kind, .. }| {
+        let value = match (kind, effective.get(key)?) {
+            (Kind::Count(_, TTL_MS_MAX), ms) => DurationArg::from_millis(ms.as_u64()?).to_string(),
+            (Kind::Count(..), count) => grouped(count.as_u64()?),
+            (_, other) => value_text(other),
         };
+        let label = LABELS.iter().find(|(labelled, _)| *labelled == key).map(|(_, label)| *label);
         let scope = if key == key::CONSUMER_TIMEOUT { CONSUMER_TIMEOUT_SCOPE } else { "" };
-        Some((label, value + scope))
-    });
-    let size = effective[key::CACHE_SIZE].as_u64().map(|keys| ("cache size", grouped(keys)));
+        Some((label.map_or_else(|| key.replace('-', " "), str::to_owned), value + scope))
+    }));
+    rows.extend(origin_rows(stats));
     let figures = deduplication_stats(stats).into_iter().flat_map(|it| {
         [("deduplication keys", grouped(it.keys)), ("duplicates dropped", grouped(it.duplicates))]
     });
-    let options = options.chain(size).chain(figures);
     let ignored = match stats {
         Ok(stats) => {
             stats.ignored.iter().map(|one| format!("{}: {}", one.name, one.reason)).collect()
@@ -125,7 +126,28 @@ fn further_rows(stats: &Stats) -> Vec<(&'static str, String)> {
     };
     let is_paused = stats.as_ref().is_ok_and(|stats| stats.paused);
     let pause = is_paused.then(|| ("deliveries", "paused".to_owned()));
-    options.chain(pause).chain(ignored.into_iter().map(|text| ("ignored", text))).collect()
+    let others = figures.chain(pause).chain(ignored.into_iter().map(|text| ("ignored", text)));
+    rows.extend(others.map(|(label, text)| (label.to_owned(), text)));
+    rows
+}
+
+/// The origins of the options that are not the declared ones, by policy key.
+fn option_origins(stats: &Stats) -> Value {
+    let text = stats.as_ref().ok().and_then(|stats| stats.origins.as_deref());
+    text.and_then(|text| text.parse().ok()).unwrap_or_else(|| json!({}))
+}
+
+/// Lists the keys in effect by their origin. Any other option has its default.
+fn origin_rows(stats: &Stats) -> Vec<(String, String)> {
+    let (effective, origins) = (effective_options(stats), option_origins(stats));
+    let row = |origin: &str| {
+        let keys = effective.as_object()?.keys().map(String::as_str);
+        let own = Vec::from_iter(
+            keys.filter(|key| origins[*key].as_str().unwrap_or("declaration") == origin),
+        );
+        (!own.is_empty()).then(|| (format!("set by {origin}"), own.join(", ")))
+    };
+    ["declaration", "policy", "operator policy"].into_iter().filter_map(row).collect()
 }
 
 fn consumer_mode(single_active_consumer: bool) -> &'static str {
@@ -225,6 +247,7 @@ fn description_json(
     let mut value = summary_json(queue);
     value["ignored"] = stats.as_ref().ok().map(ignored_json).into();
     value["effective_options"] = effective_options(stats);
+    value["option_origins"] = option_origins(stats);
     value["deduplication"] = deduplication_stats(stats).map(deduplication::to_json).into();
     value["counts"] = counts.map(counts_json).into();
     value["bindings"] = bindings.iter().map(binding_json_without_queue).collect();
@@ -371,7 +394,7 @@ fn add_option_rows(rows: &mut Table, queue: &QueueSummary, stats: &Stats) {
         rows.add_row([what, &text]);
     }
     for (what, text) in further_rows(stats) {
-        rows.add_row([what, &text]);
+        rows.add_row([what, text]);
     }
 }
 

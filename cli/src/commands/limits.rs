@@ -4,9 +4,10 @@
 use bellwether_client::{
     DeadLetters, ExchangeName, Overflow, QueueLimits, RetryDelays, RoutingKey,
 };
-use bellwether_options::DEFAULT_RETRIES;
+use bellwether_options::{DEFAULT_RETRIES, Home, Object, Spec, key};
 use bellwether_protocol::message::PRIORITY_MAX;
 use clap::{Args, ValueEnum};
+use serde_json::Value;
 
 use crate::values::{ByteSize, DurationArg};
 
@@ -73,6 +74,59 @@ impl LimitArgs {
     /// How long the queue may stay unused before it is deleted.
     pub fn expires_ms(&self) -> Option<u64> {
         self.expires.map(DurationArg::as_millis)
+    }
+}
+
+/// The options that are set by their keys.
+#[derive(Args, Debug)]
+pub struct FurtherArgs {
+    /// How long a consumer may hold a message before it is requeued, such as 5m
+    #[arg(long, value_name = "TIME", value_parser = timeout)]
+    consumer_timeout: Option<u64>,
+    /// Set an option by its policy key, such as delayed-retry-type=failed; repeatable. In an update,
+    /// an empty value removes the option
+    #[arg(long, value_name = "KEY=VALUE", value_parser = named_option)]
+    option: Vec<(&'static str, Value)>,
+}
+
+impl FurtherArgs {
+    /// `null` stands for an empty value.
+    pub fn values(&self) -> Object {
+        let timeout = self.consumer_timeout.map(|ms| (key::CONSUMER_TIMEOUT, ms.into()));
+        let all = self.option.iter().cloned().chain(timeout);
+        all.map(|(key, value)| (key.to_owned(), value)).collect()
+    }
+
+    /// For a declaration or a policy, where an empty value sets nothing.
+    pub fn set_values(&self) -> Object {
+        self.values().into_iter().filter(|(_, value)| !value.is_null()).collect()
+    }
+}
+
+fn timeout(text: &str) -> Result<u64, String> {
+    match text.parse::<DurationArg>().map_err(|error| error.to_string())?.as_millis() {
+        0 => Err("it must be at least 1ms".to_owned()),
+        ms => Ok(ms),
+    }
+}
+
+fn named_option(text: &str) -> Result<(&'static str, Value), String> {
+    let (name, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    let spec = Spec::of_key(name.strip_prefix("x-").unwrap_or(name));
+    match spec.filter(|spec| !spec.meaning.is_empty()) {
+        None => {
+            Err("there is no such option; the manual's page of queue options lists them".into())
+        }
+        Some(Spec { key, home, names: [flag, _], .. })
+            if *home != Home::Further && !flag.is_empty() =>
+        {
+            Err(format!("use {flag} for {key}"))
+        }
+        Some(Spec { key, home: Home::Field, .. }) => Err(format!("{key} cannot be set here")),
+        Some(spec) if value.is_empty() => Ok((spec.key, Value::Null)),
+        Some(spec) => {
+            Ok((spec.key, spec.kind.read(&value.into()).map_err(|why| format!("it {why}"))?))
+        }
     }
 }
 

@@ -8,14 +8,14 @@ use bellwether_definitions::pattern;
 use bellwether_definitions::policy::{definition, parse};
 use bellwether_management::operations::option_text::policy_options;
 use bellwether_management::operations::policy_preview::Rule;
-use bellwether_options::{further_keys, key, retries_json, set_further_keys};
+use bellwether_options::{further_keys, retries_json, set_further_keys};
 use bellwether_protocol::stream::interval_text;
 use bellwether_shard::names::QueueKind;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
 use super::deduplication::DeduplicationArgs;
-use super::limits::LimitArgs;
+use super::limits::{FurtherArgs, LimitArgs};
 use super::patterns::warn_if_misread;
 use super::policy_change::{Consent, PolicyChange};
 use super::stream::partitioned::partition_pattern;
@@ -67,9 +67,8 @@ struct SetArgs {
     priority: i16,
     #[command(flatten)]
     limits: LimitArgs,
-    /// How long a consumer may hold a message before it is requeued, such as 5m [default: unlimited]
-    #[arg(long, value_name = "TIME")]
-    consumer_timeout: Option<DurationArg>,
+    #[command(flatten)]
+    further: FurtherArgs,
     /// For exchanges: the alternate exchange, which receives the messages that match no binding
     #[arg(long, value_name = "EXCHANGE")]
     alternate: Option<ExchangeName>,
@@ -112,24 +111,14 @@ impl SetArgs {
         let limits = [("max-age", json!(max_age)), ("max-length-bytes", json!(max_bytes))];
         let given = limits.into_iter().filter(|(_, value)| !value.is_null());
         keys.extend(given.map(|(key, value)| (key.to_owned(), value)));
-        keys.extend(self.further_keys()?);
+        keys.extend(self.further.set_values());
         self.with_definition("streams", &keys).map(Some)
-    }
-
-    /// The keys that a [`Policy`] has no field for.
-    fn further_keys(&self) -> Result<Map<String, Value>, Failure> {
-        match self.consumer_timeout.map(DurationArg::as_millis) {
-            Some(0) => Err(Failure::usage("--consumer-timeout must be at least 1ms")),
-            ms => {
-                Ok(ms.map(|ms| (key::CONSUMER_TIMEOUT.to_owned(), ms.into())).into_iter().collect())
-            }
-        }
     }
 
     /// The policy for queues, if a [`Policy`] cannot hold it. One that deduplicates has RabbitMQ's
     /// form, in which it covers streams too.
     fn detailed_policy(&self) -> Result<Option<PolicyDetails>, Failure> {
-        let (mut keys, further) = (self.deduplication.policy_keys()?, self.further_keys()?);
+        let (mut keys, further) = (self.deduplication.policy_keys()?, self.further.set_values());
         if keys.is_empty() && further.is_empty() {
             return Ok(None);
         }

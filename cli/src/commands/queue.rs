@@ -5,6 +5,7 @@ use bellwether_client::{
     QueueSummary, RoutingKey,
 };
 use bellwether_options::retries_json;
+use bellwether_options::value_text;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ use super::deduplication::DeduplicationArgs;
 use super::exchange;
 use super::explain;
 use super::groups::{self, GroupsArgs};
-use super::limits::LimitArgs;
+use super::limits::{FurtherArgs, LimitArgs};
 use super::moving::{self, MoveArgs, RedriveArgs};
 use super::queue_actions::{self, Action, QueueNames};
 use super::queue_update::{self, UpdateArgs};
@@ -40,7 +41,7 @@ pub struct QueueArgs {
 enum QueueCommand {
     /// Declare a queue; also succeeds if it already exists with the same options
     Declare(DeclareArgs),
-    /// Change a queue's limits, TTLs, dead letters, retry delays or deduplication window in place
+    /// Change a queue's limits, TTLs, dead letters, retry delays or other options in place
     Update(UpdateArgs),
     /// Delete a queue, its messages and its bindings
     Delete {
@@ -145,6 +146,8 @@ struct DeclareArgs {
     deduplication: DeduplicationArgs,
     #[command(flatten)]
     limits: LimitArgs,
+    #[command(flatten)]
+    further: FurtherArgs,
     /// Delete the queue and its messages when its last consumer leaves
     #[arg(long)]
     auto_delete: bool,
@@ -285,7 +288,7 @@ pub async fn for_each_partition(
 }
 
 async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), Failure> {
-    let options = QueueOptions {
+    let mut options = QueueOptions {
         replicas: args.replicas,
         min_isr: args.min_isr,
         strict: args.strict,
@@ -296,7 +299,11 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
         dead_letters: args.limits.dead_letters(),
         group_by: args.group_by.clone(),
         deduplication: args.deduplication.for_queues()?,
+        further: Vec::new(),
     };
+    for (key, value) in args.further.set_values() {
+        options = options.with_option(&key, value_text(&value));
+    }
     let name = &args.name;
     vhost::note_if_new(client).await?;
     if partitioned::partitions(client, name.as_str()).await?.is_some() {

@@ -7,7 +7,7 @@ use bellwether_options::{RETRIES, key};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
-use super::limits::{factor, parse_unsigned, part};
+use super::limits::{FurtherArgs, factor, parse_unsigned, part};
 use super::policy_change::Consent;
 use super::table::{print_json, print_line, print_warning};
 use crate::outcome::Failure;
@@ -52,6 +52,8 @@ pub struct UpdateArgs {
     /// Keep at most this many deduplication keys after their messages have left
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     cache_size: Option<u32>,
+    #[command(flatten)]
+    further: FurtherArgs,
     /// Remove an option, as if the declaration had omitted it; repeatable
     #[arg(long, value_enum, value_name = "OPTION")]
     unset: Vec<Unset>,
@@ -92,6 +94,7 @@ enum Unset {
     Expires,
     CacheTtl,
     CacheSize,
+    ConsumerTimeout,
 }
 
 pub async fn run(client: &Client, args: &UpdateArgs, json: bool) -> Result<(), Failure> {
@@ -141,6 +144,7 @@ impl UpdateArgs {
             (key::CACHE_TTL, millis(self.cache_ttl)),
             (key::CACHE_SIZE, json!(self.cache_size)),
         ]);
+        values.extend(self.further.values());
         for key in self.unset.iter().map(|option| option.key()) {
             if values.insert(key.to_owned(), Value::Null).is_some_and(|set| !set.is_null()) {
                 return Err(Failure::usage(format!("{key} is both set and unset; choose one")));
@@ -182,6 +186,7 @@ impl Unset {
             Unset::Expires => key::EXPIRES,
             Unset::CacheTtl => key::CACHE_TTL,
             Unset::CacheSize => key::CACHE_SIZE,
+            Unset::ConsumerTimeout => key::CONSUMER_TIMEOUT,
         }
     }
 }

@@ -118,6 +118,9 @@ pub(crate) struct PendingRequest {
 impl Link {
     /// Sends a request and waits for its response or for the connection to close.
     pub(crate) async fn call(self: &Arc<Self>, request: Request) -> Answer {
+        if let Some(error) = crate::queue_arguments::refuse_further(&request, self.welcome()) {
+            return Answer::Failure(error);
+        }
         let slot = tokio::select! {
             slot = self.requests.slots.acquire() => slot,
             () = self.closed() => return Answer::Lost { sent: false },

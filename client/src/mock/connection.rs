@@ -192,5 +192,6 @@ fn welcome() -> Welcome {
         schedules: true,
         steps: true,
         allowances: false,
+        further_options: true,
     }
 }

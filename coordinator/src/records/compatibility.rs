@@ -211,6 +211,17 @@ fn earlier_values_of_an_updated_queue_are_written_back_as_they_were() {
     }
 }
 
+#[test]
+fn further_options_of_a_native_queue_are_written_back_as_they_were() {
+    let documents = documents(include_str!("../../fixtures/tree-format-15-further-options.json"));
+    assert_eq!(documents.len(), 1);
+    for (_, document) in documents {
+        let queue = QueueDefinition::parse(document.to_string().as_bytes()).unwrap();
+        assert_eq!(queue.further, [("consumer-timeout".to_owned(), "9000".to_owned())]);
+        assert_eq!(serde_json::from_slice::<Value>(&queue.to_bytes()).unwrap(), document);
+    }
+}
+
 /// Imported users and policies, and added virtual hosts.
 const FORMAT_8_ACCOUNTS: &str = include_str!("../../fixtures/tree-format-8-accounts.json");
 

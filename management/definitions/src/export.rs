@@ -2,7 +2,7 @@
 
 use bellwether_client::admin::{Account, PolicyDetails, VirtualHostSummary};
 use bellwether_client::{Binding, Destination, VirtualHost};
-use bellwether_options::{DEDUPLICATION_KEYS, QueueType, Spec, key};
+use bellwether_options::{DEDUPLICATION_KEYS, QueueType, RETRY_KEYS, Spec, key};
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
@@ -171,6 +171,10 @@ pub(crate) fn exported_policy(details: &PolicyDetails, host: &VirtualHost) -> Va
     for key in [key::IGNORE_PRIORITIES, key::RETRY_FACTOR, key::RETRY_JITTER] {
         definition.remove(key);
     }
+    // Delays without a type are a backoff, which RabbitMQ lacks too.
+    if !definition.contains_key(key::RETRY_TYPE) {
+        definition.retain(|key, _| !RETRY_KEYS.contains(&key.as_str()));
+    }
     // An import would turn on the deduplication that an earlier release has ignored.
     let unset: Vec<_> =
         DEDUPLICATION_KEYS.into_iter().filter(|key| definition.remove(*key).is_none()).collect();
@@ -214,7 +218,7 @@ fn exported_queue(queue: &Queue, host: &VirtualHost, default_type: &str) -> Valu
     if !own.is_empty() {
         row[OWN_ARGUMENTS] = own.into();
     }
-    queue.export_update(&mut row);
+    queue.export_own_fields(&mut row);
     row
 }
 

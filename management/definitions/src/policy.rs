@@ -7,8 +7,8 @@ use bellwether_client::{
 use bellwether_coordinator::records::LimitsJson;
 use bellwether_coordinator::users::Pattern;
 use bellwether_options::{
-    DEDUPLICATION_KEYS, Kind, PolicySettings, READS_DEDUPLICATION, Spec, UPSTREAM_KEYS,
-    further_keys, integer, key, set_further_keys, upstream_choice,
+    DEDUPLICATION_KEYS, Kind, PolicySettings, READS_DEDUPLICATION, RETRY_KEYS, Settings, Spec,
+    UPSTREAM_KEYS, further_keys, integer, key, set_further_keys, upstream_choice,
 };
 use serde_json::{Map, Value, json};
 
@@ -18,8 +18,8 @@ use crate::pattern;
 /// The only policy key for exchanges.
 const ALTERNATE: &str = "alternate-exchange";
 
-/// The field that marks a native policy, which does not apply to streams. It holds the limits that
-/// RabbitMQ's policies lack. RabbitMQ ignores the field.
+/// The field that marks a native policy, which does not apply to streams. It holds the highest
+/// priority, which has no key. RabbitMQ ignores the field.
 const NATIVE: &str = "bellwether_native";
 
 /// The field of an export with the keys that have no effect. They still decide to which queue types
@@ -46,6 +46,13 @@ pub fn parse(name: &str, body: &Value) -> Result<ParsedPolicy, Invalid> {
     let apply_to = apply_to(fields)?;
     let mut definition = fields.object(OTHER_KEYS)?;
     definition.extend(fields.object("definition")?);
+    let own_limits = fields.get(NATIVE).map(native_limits).transpose()?;
+    // An export of 0.1.9 has the backoff only there.
+    if !RETRY_KEYS.iter().any(|key| definition.contains_key(*key)) {
+        let mut delays = Settings::default();
+        delays.set_backoff(own_limits.and_then(|limits| limits.retries));
+        definition.extend(delays.to_json());
+    }
     let read = options(&definition, apply_to);
     let (options, mut remarks) = read.map_err(|error| error.at("\"definition\""))?;
     let asked = fields.integer("priority")?.unwrap_or(0);
@@ -62,38 +69,43 @@ pub fn parse(name: &str, body: &Value) -> Result<ParsedPolicy, Invalid> {
         source[READS_DEDUPLICATION] = true.into();
     }
     details.source = Some(source.to_string());
-    let native = fields.get(NATIVE).map(|limits| as_native(&details, limits)).transpose()?;
-    Ok(ParsedPolicy { details: native.flatten().unwrap_or(details), remarks })
+    let native = own_limits.and_then(|limits| as_native(&details, limits.max_priority));
+    Ok(ParsedPolicy { details: native.unwrap_or(details), remarks })
+}
+
+/// Makes `body` an edit of the native policy `current`, for tools that drop unknown fields.
+pub fn keep_native(body: &mut Value, current: &PolicyDetails) {
+    if let Some(fields) = body.as_object_mut().filter(|_| current.apply_to.is_none()) {
+        fields.entry(NATIVE).or_insert_with(|| native_field(current));
+    }
+}
+
+fn native_field(details: &PolicyDetails) -> Value {
+    let max_priority = details.policy.options.limits.max_priority;
+    json!(details.apply_to.is_none().then_some(LimitsJson { max_priority, ..Default::default() }))
+}
+
+fn native_limits(field: &Value) -> Result<QueueLimits, Invalid> {
+    let limits = serde_json::from_value::<LimitsJson>(field.clone());
+    limits.map(Into::into).map_err(|error| Invalid(format!("{NATIVE:?} is invalid: {error}")))
 }
 
 /// The native policy that was shown as `details`. `None` if it has been edited into something that
 /// a native policy cannot express.
-fn as_native(details: &PolicyDetails, limits: &Value) -> Result<Option<PolicyDetails>, Invalid> {
-    let limits: LimitsJson = serde_json::from_value(limits.clone())
-        .map_err(|error| Invalid(format!("{NATIVE:?} is invalid: {error}")))?;
-    let QueueLimits { max_priority, retries, .. } = limits.into();
+fn as_native(details: &PolicyDetails, max_priority: Option<u8>) -> Option<PolicyDetails> {
+    let given = definition(details);
+    let retries = Settings::of_definition(&given).whole_backoff();
     let mut native = PolicyDetails::from(details.policy.clone());
     let options = &mut native.policy.options;
     options.limits = QueueLimits { max_priority, retries, ..options.limits };
     let has_same_targets =
         *options != PolicyOptions::default() && details.apply_to == Some(implied_apply_to(options));
-    let given = definition(details);
     if options.concerns_queues() {
-        set_further_keys(&mut native, &given);
+        let mut further = given.clone();
+        further.retain(|key, _| retries.is_none() || !RETRY_KEYS.contains(&key.as_str()));
+        set_further_keys(&mut native, &further);
     }
-    if has_same_targets && definition(&native) == given {
-        return Ok(Some(native));
-    }
-    let is_for_queues = !matches!(details.apply_to, Some(ApplyTo::Exchanges | ApplyTo::Streams));
-    if retries.is_some() && is_for_queues && !given.contains_key(key::RETRY_MIN) {
-        return Err(Invalid(format!(
-            "this change would drop the retry delays that the CLI or the Rust client gave the \
-             policy; add them as {} and {}, or delete the policy first",
-            key::RETRY_MIN,
-            key::RETRY_FACTOR
-        )));
-    }
-    Ok(None)
+    (has_same_targets && definition(&native) == given).then_some(native)
 }
 
 fn implied_apply_to(options: &PolicyOptions) -> ApplyTo {
@@ -108,9 +120,6 @@ fn implied_apply_to(options: &PolicyOptions) -> ApplyTo {
 #[must_use]
 pub fn to_json(details: &PolicyDetails, host: &VirtualHost) -> Value {
     let PolicyDetails { policy, apply_to, source, .. } = details;
-    let QueueLimits { max_priority, retries, .. } = policy.options.limits;
-    let own_limits = LimitsJson::from(QueueLimits { max_priority, retries, ..Default::default() });
-    let native = json!(apply_to.is_none().then_some(own_limits));
     let apply_to = apply_to.unwrap_or(implied_apply_to(&policy.options));
     let source = source.as_deref().filter(|_| further_keys(details).is_none());
     let source = source.and_then(|source| serde_json::from_str(source).ok());
@@ -126,7 +135,7 @@ pub fn to_json(details: &PolicyDetails, host: &VirtualHost) -> Value {
         ("vhost", host.as_str().into()),
         ("name", policy.name.as_str().into()),
         ("apply-to", apply_to.name().into()),
-        (NATIVE, native),
+        (NATIVE, native_field(details)),
     ]));
     shown.into()
 }
@@ -272,13 +281,25 @@ mod tests {
         shown["definition"]["consumer-timeout"] = 9.into();
         let edited = parse("p", &shown).unwrap().details;
         assert_eq!((&edited.policy, edited.apply_to), (&native.policy, None));
-        assert_eq!(json!(definition(&edited)), json!({"delivery-limit": 3, "consumer-timeout": 9}));
+        assert_eq!(json!(definition(&edited)), shown["definition"]);
+        assert_eq!(shown["definition"]["delayed-retry-factor"], 2);
         assert_eq!(to_json(&edited, &host), shown);
         let exported = crate::export::exported_policy(&edited, &host);
         assert_eq!(parse("p", &exported).unwrap().details, edited);
 
+        assert_eq!(exported["definition"], json!({"delivery-limit": 3, "consumer-timeout": 9}));
+
+        shown.as_object_mut().unwrap().remove(NATIVE);
+        keep_native(&mut shown, &native);
+        assert_eq!(parse("p", &shown).unwrap().details, edited);
         shown["apply-to"] = "quorum_queues".into();
-        assert!(parse("p", &shown).unwrap_err().0.contains("would drop the retry delays"));
+        let converted = parse("p", &shown).unwrap().details;
+        assert_eq!(PolicySettings::of(&converted).settings.backoff(), Some(backoff));
+
+        let mut of_earlier_release = to_json(&native, &host);
+        of_earlier_release["definition"] = json!({"delivery-limit": 3});
+        of_earlier_release[NATIVE] = json!({"retries": bellwether_options::retries_json(backoff)});
+        assert_eq!(parse("p", &of_earlier_release).unwrap().details, native);
     }
 
     #[test]

@@ -4,8 +4,10 @@
 use bellwether_amqp::{arguments_json, queue_options};
 use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::{Client, DeclareError, QueueName, QueueOptions, QueueUpdate, VirtualHost};
-use bellwether_options::{Kind, RETRIES, Settings, Spec, earlier, integer, retries_json};
-use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
+use bellwether_options::{
+    ARGUMENT_PREFIX, Compared, Kind, RETRIES, Scope, Settings, Spec, integer, is_further,
+    parse_earlier_values, settle_further, value_text,
+};
 use serde_json::{Map, Value, json};
 
 use crate::json::{self, Difference, Fields, Invalid, first_difference, table};
@@ -20,7 +22,10 @@ pub(crate) const OWN_ARGUMENTS: &str = "bellwether_arguments";
 /// The field of an export with an updated queue's [`EarlierValues`].
 const EARLIER_VALUES: &str = "bellwether_earlier_values";
 
-/// The field of an export with the retry delays that an update has set. No argument states them.
+/// The field of an export that marks a native queue, whose defaults are not those of a classic one.
+const NATIVE: &str = "bellwether_native";
+
+/// The field in which an export of 0.1.9 has the retry delays that an update has set.
 const UPDATED_RETRIES: &str = "bellwether_retries";
 
 /// A queue's declaration.
@@ -36,6 +41,7 @@ pub struct Queue {
     pub earlier_values: EarlierValues,
     /// From a file: the value of `retries` for the update that follows the queue's creation.
     updated_retries: Option<Value>,
+    is_native: bool,
 }
 
 impl Queue {
@@ -58,9 +64,12 @@ impl Queue {
             durable: fields.flag("durable")?.unwrap_or(true),
             options: queue_options(name, host, auto_delete, &arguments)?,
             arguments: arguments_json(&arguments)?,
-            earlier_values: earlier::parse(&json!(fields.object(EARLIER_VALUES)?).to_string())
-                .map_err(Invalid)?,
+            earlier_values: parse_earlier_values(
+                &json!(fields.object(EARLIER_VALUES)?).to_string(),
+            )
+            .map_err(Invalid)?,
             updated_retries: body.get(UPDATED_RETRIES).cloned(),
+            is_native: fields.flag(NATIVE)?.unwrap_or(false),
         })
     }
 
@@ -83,6 +92,7 @@ impl Queue {
             options,
             earlier_values: EarlierValues::new(),
             updated_retries: None,
+            is_native: declaration.is_none(),
         }
     }
 
@@ -95,31 +105,48 @@ impl Queue {
     /// What would make an AMQP declare of this queue fail if `current` exists.
     #[must_use]
     pub fn difference(&self, current: &Queue) -> Option<Difference> {
-        let mut rewound = current.clone();
-        earlier::rewind(&current.earlier_values, &mut rewound.options, &self.options);
-        first_difference(&self.compared(), &rewound.compared())
+        let flags = |queue: &Queue| {
+            let auto_delete = queue.options.lifetime.auto_delete;
+            json::present([("durable", queue.durable.into()), ("auto_delete", auto_delete.into())])
+        };
+        let (mut received, mut found) = (flags(self), flags(current));
+        let earlier = &current.earlier_values;
+        for one in current.compared().differences(&self.compared(), Scope::Amqp, earlier) {
+            let name = format!("{ARGUMENT_PREFIX}{}", one.key);
+            received.extend(json::present([(name.as_str(), one.asked)]));
+            found.extend(json::present([(name.as_str(), one.current)]));
+        }
+        first_difference(&received, &found)
     }
 
-    /// Adds what the arguments do not say about an updated queue to its `row` in an export.
-    pub(crate) fn export_update(&self, row: &mut Value) {
+    /// Adds what the arguments do not say to the queue's `row` in an export.
+    pub(crate) fn export_own_fields(&self, row: &mut Value) {
         if !self.earlier_values.is_empty() {
             row[EARLIER_VALUES] = self.earlier_values.clone().into();
         }
-        let is_updated = self.earlier_values.contains_key(RETRIES);
-        if let Some(delays) = self.options.limits.retries.filter(|_| is_updated) {
-            row[UPDATED_RETRIES] = retries_json(delays);
+        if self.is_native {
+            row[NATIVE] = true.into();
+            // The arguments omit a chosen limit that equals the default, which a policy may raise.
+            if let Some(limit) = self.options.limits.delivery_limit.filter(|limit| *limit > 0) {
+                row[OWN_ARGUMENTS]["x-delivery-limit"] = limit.into();
+            }
         }
     }
 
-    fn compared(&self) -> Map<String, Value> {
-        let mut values = equivalent_arguments(&self.options);
-        let exact: &[&str] =
-            if self.kind() == "stream" { &[TYPE, "x-max-age"] } else { &[GROUP_BY_ARGUMENT] };
-        let found = exact.iter().filter_map(|name| self.arguments.get_key_value(*name));
-        values.extend(found.map(|(name, value)| (name.clone(), value.clone())));
-        values.insert("durable".to_owned(), self.durable.into());
-        values.insert("auto_delete".to_owned(), self.options.lifetime.auto_delete.into());
-        values
+    fn compared(&self) -> Compared {
+        Compared::new(self.kind() == "stream", &self.options, Some(&self.arguments))
+    }
+
+    /// The options of a native queue. `None` if its arguments have been edited into something that
+    /// a native queue cannot have.
+    fn native_options(&self) -> Option<QueueOptions> {
+        let settings = Settings::of_arguments(&self.arguments);
+        let mut options = QueueOptions { limits: settings.limits(), ..self.options.clone() };
+        for (key, value) in settings.to_json().iter().filter(|(key, _)| is_further(key)) {
+            options = options.with_option(key, value_text(value));
+        }
+        settle_further(&mut options, None).ok()?;
+        (Settings::of_options(&options).to_arguments() == self.arguments).then_some(options)
     }
 
     /// Creates the queue.
@@ -133,13 +160,16 @@ impl Queue {
 
     /// [`Queue::declare`] as the operation of a step.
     pub(crate) fn operation(&self) -> Operation {
-        let amqp = Some(self.declaration());
+        let (options, amqp) = match self.is_native.then(|| self.native_options()).flatten() {
+            Some(native) => (native, None),
+            None => (self.options.clone(), Some(self.declaration())),
+        };
         let retries = self.updated_retries.iter().map(|value| (RETRIES.to_owned(), value.clone()));
         let values = Map::from_iter(retries);
         let is_updated = !values.is_empty() || !self.earlier_values.is_empty();
         let earlier_values = Some(self.earlier_values.clone());
         let update = is_updated.then(|| Box::new(QueueUpdate::of_json(values, earlier_values)));
-        Operation::Queue { name: self.name.clone(), options: self.options.clone(), amqp, update }
+        Operation::Queue { name: self.name.clone(), options, amqp, update }
     }
 
     fn declaration(&self) -> AmqpDeclaration {
@@ -187,8 +217,7 @@ fn with_unstated_options(
     declared
 }
 
-/// The arguments from which `queue.declare` derives these options. Options that RabbitMQ lacks,
-/// such as retry delays, are left out.
+/// The arguments from which `queue.declare` derives these options.
 fn equivalent_arguments(options: &QueueOptions) -> Map<String, Value> {
     Settings::of_options(options).without_implied_delivery_limit().to_arguments()
 }
@@ -214,8 +243,26 @@ mod tests {
             let declared = parse(&arguments);
             assert_eq!(
                 Queue::existing(declared.name.clone(), declared.options.clone(), None),
-                declared
+                Queue { is_native: true, ..declared }
             );
+        }
+    }
+
+    #[test]
+    fn an_exported_native_queue_is_imported_with_the_same_options() {
+        let mut options = QueueOptions::default().with_option("consumer-timeout", 9);
+        options.dead_letters.exchange = Some("dead".parse().unwrap());
+        options.limits.retries = Some(bellwether_client::RetryDelays {
+            first_ms: 5,
+            ..bellwether_options::DEFAULT_RETRIES
+        });
+        for limit in [None, Some(0), Some(3), Some(20)] {
+            options.limits.delivery_limit = limit;
+            let queue = Queue::existing("q".parse().unwrap(), options.clone(), None);
+            let mut row = json!({ "arguments": queue.arguments });
+            queue.export_own_fields(&mut row);
+            let imported = Queue::parse("q", &VirtualHost::default(), &row).unwrap();
+            assert_eq!(imported.native_options(), Some(options.clone()), "{row}");
         }
     }
 

@@ -7,7 +7,7 @@ use bellwether_client::stats::{QueueQuery, QueueStats};
 use bellwether_client::{Client, QueryError, QueueName};
 use serde_json::{Map, Value};
 
-/// See [`bellwether_options::earlier`].
+/// `[original, previous]` for each option that an update has changed.
 pub type EarlierValues = Map<String, Value>;
 
 /// Empty if the queue was never updated.

@@ -55,7 +55,12 @@ async fn put(caller: Caller, path: Segments, body: Fields) -> Status {
     if let Some(key) = keys.find(|key| !policy::is_known_key(key)) {
         return Err(ApiError::bad_request(format!("'{key}' is not a recognised policy setting")));
     }
-    let details = policy::parse(path.get("name"), body.json())?.details;
+    let (name, mut body) = (path.get("name"), body.json().clone());
+    let all = client.policy_details().await?;
+    if let Some(current) = all.iter().find(|one| one.policy.name.as_str() == name) {
+        policy::keep_native(&mut body, current);
+    }
+    let details = policy::parse(name, &body)?.details;
     let log = LossLog::of_setting(&client, &Rule::of_policy(&details)?).await;
     let outcome = client.put(Put::Policy(details)).await?;
     log.write();

@@ -84,6 +84,7 @@
  * @property {string | null} [operator_policy]
  * @property {Arguments} [effective_policy_definition]
  * @property {Arguments} [effective_options]
+ * @property {Record<string, string>} [option_origins]
  * @property {{ name: string, reason: string }[]} [ignored]
  * @property {Figure} [consumers]
  * @property {Figure} [message_bytes]

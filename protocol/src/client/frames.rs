@@ -229,6 +229,8 @@ pub struct Welcome {
     pub steps: bool,
     /// Whether the broker knows [`RelayRequest::Allow`](super::RelayRequest::Allow).
     pub allowances: bool,
+    /// Whether the broker reads [`QueueOptions::further`](super::QueueOptions::further).
+    pub further_options: bool,
 }
 
 /// Messages with the same exchange and consecutive sequence numbers. They also share the routing

@@ -32,6 +32,20 @@ pub struct QueueOptions {
     pub group_by: Option<GroupBy>,
     /// Confirm and drop duplicates.
     pub deduplication: Option<Deduplication>,
+    /// The options that have no field, by key. See [`QueueOptions::with_option`].
+    pub further: Vec<(String, String)>,
+}
+
+impl QueueOptions {
+    /// Sets an option that has no field, such as `consumer-timeout`, by its policy key. The broker
+    /// refuses an unknown key or an invalid value.
+    #[must_use]
+    pub fn with_option(mut self, key: &str, value: impl std::fmt::Display) -> QueueOptions {
+        self.further.retain(|(name, _)| name != key);
+        self.further.push((key.to_owned(), value.to_string()));
+        self.further.sort();
+        self
+    }
 }
 
 /// Dead-letter routing for messages that are rejected, expire, exceed the delivery limit or are
@@ -163,11 +177,12 @@ impl Default for QueueOptions {
             lifetime: Lifetime::default(),
             group_by: None,
             deduplication: None,
+            further: Vec::new(),
         }
     }
 }
 
-wire_struct!(QueueOptions { replicas, min_isr, strict; class, single_active_consumer, limits, dead_letters, lifetime }
+wire_struct!(QueueOptions { replicas, min_isr, strict; class, single_active_consumer, limits, dead_letters, lifetime, further }
     not_sent { group_by, deduplication });
 wire_struct!(DeadLetters { exchange, routing_key });
 wire_struct!(QueueLimits { message_ttl_ms; delivery_limit, max_length, max_bytes, overflow, max_priority, retries });

@@ -32,7 +32,7 @@ wire_struct!(DeliveredRun {
 
 wire_struct!(Welcome {
     version, cluster, broker, heartbeat_ms, frame_bytes_max, message_bytes_max, brokers;
-    proof, keyed, schedules, steps, allowances
+    proof, keyed, schedules, steps, allowances, further_options
 });
 
 impl Frame for ClientFrame {

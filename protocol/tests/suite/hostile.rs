@@ -220,6 +220,7 @@ fn fields_of_a_later_version_are_skipped() {
                 | "WelcomeKeyed"
                 | "WelcomeWithSchedules"
                 | "WelcomeWithSteps"
+                | "WelcomeWithAllowances"
                 | "PublishCredit"
                 | "Publish"
                 | "PublishKeyed"

@@ -190,6 +190,7 @@ fn client_frame() -> impl Strategy<Value = ClientFrame> {
                     strict,
                     group_by: None,
                     deduplication: None,
+                    further: Vec::from_iter(strict.then(|| ("key".to_owned(), id.to_string()))),
                     class: QueueClass::Vital,
                     single_active_consumer: strict,
                     limits: QueueLimits {

@@ -186,6 +186,8 @@ impl Row {
         });
         let effective = catalog.effective_settings(declared);
         stats.effective = Some(serde_json::Value::Object(effective.to_json()).to_string());
+        let origins = Some(effective.origins()).filter(|all| !all.is_empty());
+        stats.origins = origins.map(|all| serde_json::Value::Object(all).to_string());
         let ignored = effective.ignored.into_iter();
         stats.ignored = ignored.map(|one| IgnoredOption::new(one.name, one.reason)).collect();
         stats.operator_policy = catalog.operator_policy_of(declared);

@@ -1,33 +1,36 @@
-//! Queue options under RabbitMQ's names.
+//! Queue options under RabbitMQ's names. This crate does no I/O.
 //!
 //! [`SPECS`] describes each option once. Arguments, policies and native options are all read into
-//! [`Settings`], and [`resolve`] combines a declaration with a policy.
+//! [`Settings`]. A [`Declaration`] is a queue's type and its settings, and combines them with the
+//! policies into the options in effect.
 
+mod backoff;
+mod declaration;
 mod deduplication;
-pub mod earlier;
+mod kind;
 mod native;
 mod operator;
 mod overridden;
 mod policy;
-mod resolve;
+mod redeclare;
 mod settings;
 mod spec;
 mod update;
 
+pub use backoff::{DEFAULT_RETRIES, RETRIES, retries_json};
+pub use declaration::{DEFAULT_EXPIRES_ARGUMENT, Declaration};
 pub use deduplication::{deduplication_arguments, is_deduplication_argument};
+pub use kind::{Kind, integer, value_text};
 pub use native::DEFAULT_DELIVERY_LIMIT;
 pub use operator::{read_limits, read_operator_definition};
-pub use overridden::{DEFAULT_EXPIRES_ARGUMENT, OVERRIDDEN_PREFIX, overridden_keys};
+pub use overridden::OVERRIDDEN_PREFIX;
 pub use policy::{
     PolicySettings, READS_DEDUPLICATION, further_keys, set_further_keys, upstream_choice,
 };
-pub use resolve::{cap, default_delivery_limit, resolve};
-pub use settings::{Ignored, Settings};
+pub use redeclare::{Compared, Difference, Scope, parse_earlier_values};
+pub use settings::{Ignored, Object, Settings};
 pub use spec::{
-    ARGUMENT_PREFIX, BY_MESSAGE_ID, DEDUPLICATION_KEYS, Kind, QUEUE_TYPES, QueueType, RETRY_KEYS,
-    SPECS, Spec, UPSTREAM_KEYS, integer, key,
+    ARGUMENT_PREFIX, BY_MESSAGE_ID, DEDUPLICATION_KEYS, Home, QUEUE_TYPES, QueueType, RETRY_KEYS,
+    SPECS, Spec, UPSTREAM_KEYS, is_further, key,
 };
-pub use update::{
-    DEFAULT_RETRIES, RETRIES, UPDATABLE_KEYS, Update, is_updatable_argument, retries_json,
-    updatable_values,
-};
+pub use update::{Update, is_updatable_argument, settle_further, updatable_values};

@@ -4,9 +4,8 @@
 
 use bellwether_protocol::client::{DeadLetters, Overflow, QueueLimits, QueueOptions};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
-use serde_json::{Map, Value};
 
-use super::{DEDUPLICATION_KEYS, RETRY_KEYS, Settings, key};
+use super::{Home, Object, RETRY_KEYS, SPECS, Settings, Spec, key};
 
 /// The delivery limit of a quorum or native queue that has a dead-letter exchange and sets none. A
 /// poison message is then kept as a dead letter instead of crashing consumers forever.
@@ -14,14 +13,7 @@ pub const DEFAULT_DELIVERY_LIMIT: u32 = 20;
 
 /// The options that the native types lack, so that only an argument or a policy key states them.
 pub(super) fn untyped_keys() -> impl Iterator<Item = &'static str> {
-    let single = [
-        key::IGNORE_PRIORITIES,
-        key::MAX_AGE,
-        key::GROUP_BY,
-        key::DEAD_LETTER_STRATEGY,
-        key::CONSUMER_TIMEOUT,
-    ];
-    single.into_iter().chain(RETRY_KEYS).chain(DEDUPLICATION_KEYS)
+    SPECS.iter().filter(|spec| spec.home != Home::Field).map(|spec| spec.key)
 }
 
 impl Settings {
@@ -43,6 +35,7 @@ impl Settings {
         settings.set(key::DELIVERY_LIMIT, delivery_limit);
         settings.set(key::DEAD_LETTER_EXCHANGE, exchange.as_ref().map(ExchangeName::as_str));
         settings.set(key::DEAD_LETTER_KEY, routing_key.as_ref().map(RoutingKey::as_str));
+        settings.set_backoff(limits.retries);
         settings
     }
 
@@ -52,22 +45,25 @@ impl Settings {
         let QueueOptions { limits, dead_letters, lifetime, .. } = options;
         let mut settings = Settings::of_native(*limits, dead_letters, lifetime.expires_ms);
         settings.set(key::SINGLE_ACTIVE_CONSUMER, options.single_active_consumer.then_some(true));
-        settings
+        let further = Settings::read(&further_object(&options.further), Spec::of_key);
+        settings.values.extend(further.values);
+        Settings { ignored: further.ignored, ..settings }
     }
 
-    /// The settings of a queue that was declared with `arguments` and stored with `options`. Where
-    /// the two disagree the options win, because a native request may state them separately.
+    /// The settings of a queue that is stored with `options`, and with `arguments` unless it is
+    /// native. Where the two disagree the options win, because a request may state them separately.
     #[must_use]
-    pub fn of_declaration(options: &QueueOptions, arguments: &Map<String, Value>) -> Settings {
-        let (mut settings, sent) =
-            (Settings::of_options(options), Settings::of_arguments(arguments));
+    pub fn of_declaration(options: &QueueOptions, arguments: Option<&Object>) -> Settings {
+        let mut settings = Settings::of_options(options);
+        let Some(sent) = arguments.map(Settings::of_arguments) else { return settings };
         let stored = sent.stored_limits();
         let agrees = [
             (key::OVERFLOW, stored.overflow == options.limits.overflow),
             (key::DELIVERY_LIMIT, stored.delivery_limit == options.limits.delivery_limit),
         ];
         let exact = agrees.into_iter().filter_map(|(key, agrees)| agrees.then_some(key));
-        for key in exact.chain(untyped_keys()) {
+        let is_stated = |key: &&str| options.limits.retries.is_some() && RETRY_KEYS.contains(key);
+        for key in exact.chain(untyped_keys().filter(|key| !is_stated(key))) {
             settings.set(key, sent.values.get(key).cloned());
         }
         Settings { ignored: sent.ignored, ..settings }
@@ -120,4 +116,8 @@ impl Settings {
             routing_key: self.text(key::DEAD_LETTER_KEY).and_then(|key| key.parse().ok()),
         }
     }
+}
+
+pub(super) fn further_object(further: &[(String, String)]) -> Object {
+    further.iter().map(|(key, value)| (key.clone(), value.as_str().into())).collect()
 }

@@ -6,7 +6,7 @@ use bellwether_protocol::client::{
 use serde_json::{Map, Value, json};
 
 use super::native::untyped_keys;
-use super::{QueueType, Settings, Spec, UPSTREAM_KEYS, key};
+use super::{QueueType, RETRY_KEYS, Settings, Spec, UPSTREAM_KEYS, key};
 
 /// The field of a policy's source that gives its deduplication keys their effect. Releases up to
 /// 0.1.4 imported such keys and ignored them, and an upgrade must not start to drop messages.
@@ -21,8 +21,6 @@ pub struct PolicySettings {
     pub settings: Settings,
     /// It was set with the native protocol, so it applies to every type of work queue.
     pub(super) is_native: bool,
-    /// The native retry delays, which have no key.
-    pub(super) retries: Option<RetryDelays>,
     /// The options that its definition names, including those without effect.
     named: Vec<&'static Spec>,
 }
@@ -54,8 +52,7 @@ impl PolicySettings {
                 Settings::of_native(stored.limits, &stored.dead_letters, stored.expires_ms);
             let further = further_keys(details).unwrap_or_default();
             settings.values.extend(Settings::of_definition(&further).values);
-            let retries = stored.limits.retries;
-            PolicySettings { settings, is_native: true, retries, named: Vec::new() }
+            PolicySettings { settings, is_native: true, named: Vec::new() }
         })
     }
 
@@ -64,7 +61,7 @@ impl PolicySettings {
     pub fn of_definition(definition: &Map<String, Value>) -> PolicySettings {
         let named = definition.keys().filter_map(|key| Spec::of_policy_key(key)).collect();
         let settings = Settings::of_definition(definition);
-        PolicySettings { settings, is_native: false, retries: None, named }
+        PolicySettings { settings, is_native: false, named }
     }
 
     /// Whether the policy can apply to such a queue. A native one cannot apply to a stream, because
@@ -77,7 +74,14 @@ impl PolicySettings {
     /// A key that such a queue lacks in RabbitMQ, where the whole policy then skips the queue.
     #[must_use]
     pub fn foreign_key(&self, kind: QueueType) -> Option<&'static str> {
-        self.named.iter().find(|spec| !spec.is_policy_key_of(kind)).map(|spec| spec.key)
+        // RabbitMQ has no backoff, which is for every type of work queue.
+        let has_backoff = self.backoff().is_some() && kind != QueueType::Stream;
+        let mut foreign = self.named.iter().filter(|spec| !spec.is_policy_key_of(kind));
+        foreign.find(|spec| !(has_backoff && RETRY_KEYS.contains(&spec.key))).map(|spec| spec.key)
+    }
+
+    pub(super) fn backoff(&self) -> Option<RetryDelays> {
+        self.settings.backoff()
     }
 
     /// The nearest valid native options. They are stored beside the definition, for native

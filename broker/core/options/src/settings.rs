@@ -6,10 +6,15 @@ use serde_json::{Map, Value};
 
 use super::{ARGUMENT_PREFIX, Kind, Spec};
 
+/// Arguments, a policy's definition or other values by name.
+pub type Object = Map<String, Value>;
+
 /// Valid values by key. A default is never stored, so it stays distinct from a chosen value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     pub(super) values: BTreeMap<&'static str, Value>,
+    /// The values that do not come from the declaration: `policy` or `operator policy`, by key.
+    pub(super) origins: BTreeMap<&'static str, &'static str>,
     pub ignored: Vec<Ignored>,
 }
 
@@ -23,19 +28,19 @@ pub struct Ignored {
 impl Settings {
     /// Reads the arguments of a declaration.
     #[must_use]
-    pub fn of_arguments(arguments: &Map<String, Value>) -> Settings {
+    pub fn of_arguments(arguments: &Object) -> Settings {
         Settings::read(arguments, Spec::of_argument)
     }
 
     /// Reads the definition of a policy. Its alternate exchange is no queue option and is skipped.
     #[must_use]
-    pub fn of_definition(definition: &Map<String, Value>) -> Settings {
+    pub fn of_definition(definition: &Object) -> Settings {
         let mut settings = Settings::read(definition, Spec::of_policy_key);
         settings.ignored.retain(|ignored| ignored.name != "alternate-exchange");
         settings
     }
 
-    fn read(entries: &Map<String, Value>, find: fn(&str) -> Option<&'static Spec>) -> Settings {
+    pub(super) fn read(entries: &Object, find: fn(&str) -> Option<&'static Spec>) -> Settings {
         let mut settings = Settings::default();
         for (name, value) in entries.iter().filter(|(_, value)| !value.is_null()) {
             match find(name) {
@@ -99,20 +104,27 @@ impl Settings {
 
     /// All values by key.
     #[must_use]
-    pub fn to_json(&self) -> Map<String, Value> {
+    pub fn to_json(&self) -> Object {
         self.values.iter().map(|(key, value)| ((*key).to_owned(), value.clone())).collect()
+    }
+
+    /// The origins of the values that the declaration has not set.
+    #[must_use]
+    pub fn origins(&self) -> Object {
+        let in_effect = self.origins.iter().filter(|(key, _)| self.has(key));
+        in_effect.map(|(key, origin)| ((*key).to_owned(), (*origin).into())).collect()
     }
 
     /// The values as queue arguments.
     #[must_use]
-    pub fn to_arguments(&self) -> Map<String, Value> {
+    pub fn to_arguments(&self) -> Object {
         let named = |(key, value)| (format!("{ARGUMENT_PREFIX}{key}"), value);
         self.to_json().into_iter().map(named).collect()
     }
 
     /// The values that a policy definition can hold.
     #[must_use]
-    pub fn to_definition(&self) -> Map<String, Value> {
+    pub fn to_definition(&self) -> Object {
         self.to_json().into_iter().filter(|(key, _)| Spec::of_policy_key(key).is_some()).collect()
     }
 }

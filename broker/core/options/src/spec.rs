@@ -1,51 +1,17 @@
-//! The table of options: each one's name, values, precedence and queue types.
+//! The table of options: each one's name, meaning, values, precedence and queue types.
 
-use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::ids::POSITION_MAX;
-use bellwether_protocol::message::{HEADER_NAME_BYTES_MAX, TTL_MS_MAX};
-use bellwether_protocol::names::{ExchangeName, RoutingKey};
-use bellwether_protocol::stream::{STREAM_TYPE, interval_ms};
-use serde_json::Value;
+use bellwether_protocol::message::TTL_MS_MAX;
+use bellwether_protocol::stream::STREAM_TYPE;
+
+use self::Types::{All, Classic, Queues, Quorum, Stream};
+use crate::Kind;
 
 /// An option's name as a queue argument is this prefix followed by its key.
 pub const ARGUMENT_PREFIX: &str = "x-";
 
 /// The values of `x-queue-type`.
 pub const QUEUE_TYPES: &[&str] = &["classic", "quorum", STREAM_TYPE];
-
-/// The keys of the options that have an effect.
-pub mod key {
-    pub const CACHE_SIZE: &str = "cache-size";
-    pub const CACHE_TTL: &str = "cache-ttl";
-    pub const CONSUMER_TIMEOUT: &str = "consumer-timeout";
-    pub const DEAD_LETTER_EXCHANGE: &str = "dead-letter-exchange";
-    pub const DEAD_LETTER_KEY: &str = "dead-letter-routing-key";
-    pub const DEAD_LETTER_STRATEGY: &str = "dead-letter-strategy";
-    pub const DEDUPLICATE_BY: &str = "deduplicate-by";
-    pub const DEDUPLICATION: &str = "message-deduplication";
-    pub const DEDUPLICATION_HEADER: &str = "deduplication-header";
-    pub const DELIVERY_LIMIT: &str = "delivery-limit";
-    pub const EXPIRES: &str = "expires";
-    pub const GROUP_BY: &str = "group-by";
-    pub const GROUP_SIZE: &str = "quorum-initial-group-size";
-    pub const IGNORE_PRIORITIES: &str = "ignore-priorities";
-    pub const MAX_AGE: &str = "max-age";
-    pub const MAX_BYTES: &str = "max-length-bytes";
-    pub const MAX_LENGTH: &str = "max-length";
-    pub const MAX_PRIORITY: &str = "max-priority";
-    pub const MESSAGE_TTL: &str = "message-ttl";
-    pub const OVERFLOW: &str = "overflow";
-    pub const QUEUE_TYPE: &str = "queue-type";
-    pub const RETRY_FACTOR: &str = "delayed-retry-factor";
-    pub const RETRY_JITTER: &str = "delayed-retry-jitter";
-    pub const RETRY_MAX: &str = "delayed-retry-max";
-    pub const RETRY_MIN: &str = "delayed-retry-min";
-    pub const RETRY_TYPE: &str = "delayed-retry-type";
-    pub const SINGLE_ACTIVE_CONSUMER: &str = "single-active-consumer";
-    pub const UPSTREAM: &str = "federation-upstream";
-    pub const UPSTREAM_PATTERN: &str = "federation-upstream-pattern";
-    pub const UPSTREAM_SET: &str = "federation-upstream-set";
-}
 
 /// The policy keys that choose upstreams. They apply to exchanges too.
 pub const UPSTREAM_KEYS: [&str; 3] = [key::UPSTREAM, key::UPSTREAM_PATTERN, key::UPSTREAM_SET];
@@ -101,29 +67,6 @@ impl Types {
     }
 }
 
-/// The values of an option.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// An integer from the first bound to the second.
-    Count(u64, u64),
-    /// A number from the first bound to the second, which may have a fraction.
-    Number(u8, u8),
-    /// Any integer. A negative one means unlimited.
-    Limit,
-    Flag,
-    Choice(&'static [&'static str]),
-    Exchange,
-    RoutingKey,
-    GroupBy,
-    HeaderName,
-    /// A number and a unit, such as `7D`.
-    Interval,
-    /// Text that chooses federation upstreams. Only a policy can set it.
-    Upstreams,
-    /// Any value, because the option has no effect. The text says why.
-    Ignored(&'static str),
-}
-
 /// Which value applies if both the declaration and the policy set an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
@@ -135,112 +78,212 @@ pub(super) enum Rule {
     PolicyOnStream,
 }
 
+/// Where a declaration holds an option.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Home {
+    /// In a field of `QueueOptions`, or nowhere.
+    Field,
+    /// Only in the arguments, which a native queue lacks.
+    Arguments,
+    /// In the arguments, or in the `further` options of a native queue.
+    Further,
+}
+
 /// One option.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
     pub key: &'static str,
+    /// For the manual, as are `default` and `names`.
+    pub meaning: &'static str,
+    pub default: &'static str,
+    /// The CLI's flag and the Rust client's name, where it has its own.
+    pub names: [&'static str; 2],
     pub kind: Kind,
+    pub home: Home,
     pub(super) rule: Rule,
     argument_types: Types,
     /// `None` if it is not a policy key.
     policy_types: Option<Types>,
     /// Whether an invalid argument fails the declaration. Otherwise it is shown as ignored.
     pub is_strict: bool,
+    pub is_updatable: bool,
 }
 
-const fn spec(key: &'static str, kind: Kind, rule: Rule, types: Types) -> Spec {
-    Spec { key, kind, rule, argument_types: types, policy_types: Some(types), is_strict: true }
+/// An option that every interface can set by its key, and that policies and updates can change.
+const fn option(kind: Kind, types: Types) -> Spec {
+    Spec {
+        key: "",
+        meaning: "",
+        default: "None",
+        names: ["", ""],
+        kind,
+        home: Home::Further,
+        rule: Rule::Declared,
+        argument_types: types,
+        policy_types: Some(types),
+        is_strict: true,
+        is_updatable: true,
+    }
 }
 
-const fn argument(key: &'static str, kind: Kind, types: Types) -> Spec {
-    Spec { policy_types: None, ..spec(key, kind, Rule::Declared, types) }
+const fn field(kind: Kind, types: Types) -> Spec {
+    Spec { home: Home::Field, ..option(kind, types) }
 }
 
-/// An option that released versions accept with any value, so a declaration may not fail on it.
-const fn lenient(key: &'static str, kind: Kind, rule: Rule, types: Types) -> Spec {
-    Spec { is_strict: false, ..spec(key, kind, rule, types) }
+const fn argument(kind: Kind, types: Types) -> Spec {
+    Spec { home: Home::Arguments, ..option(kind, types) }
 }
 
 const fn ignored(key: &'static str, why: &'static str, types: Types) -> Spec {
-    lenient(key, Kind::Ignored(why), Rule::Declared, types)
+    Spec { key, ..field(Kind::Ignored(why), types).lenient().fixed() }
+}
+
+/// Defines each row's key as a constant, and its doc comment as its meaning.
+macro_rules! options {
+    ($($(#[doc = $meaning:literal])+ $name:ident = $key:literal: $spec:expr;)* [$($other:expr,)*]) => {
+        /// The keys of the options that have an effect.
+        pub mod key {
+            $($(#[doc = $meaning])+ pub const $name: &str = $key;)*
+        }
+
+        /// The queue arguments and policy keys of RabbitMQ 3.8 to 4.3, and Bellwether's own.
+        pub const SPECS: &[Spec] =
+            &[$(Spec { key: $key, meaning: concat!($($meaning),+), ..$spec },)* $($other),*];
+    };
 }
 
 const DURATION: Kind = Kind::Count(1, TTL_MS_MAX);
 const LENGTH: Kind = Kind::Count(0, POSITION_MAX);
+const POSITIVE: Kind = Kind::Count(1, POSITION_MAX);
 const OVERFLOWS: Kind = Kind::Choice(&["drop-head", "reject-publish", "reject-publish-dlx"]);
 const STRATEGIES: Kind = Kind::Choice(&["at-most-once", "at-least-once"]);
 const RETRY_TYPES: Kind = Kind::Choice(&["disabled", "all", "failed", "returned"]);
+const KEY_SOURCES: Kind = Kind::Choice(&["header", BY_MESSAGE_ID]);
 
 const REPLICATED: &str = "queues are always replicated";
 const BALANCED: &str = "leaders are placed and balanced automatically";
 const ONE_FORMAT: &str = "all queues are stored on disk in one format";
 
-/// The queue arguments and policy keys of RabbitMQ 3.8 to 4.3, and Bellwether's own.
-pub const SPECS: &[Spec] = &[
-    argument(key::QUEUE_TYPE, Kind::Choice(QUEUE_TYPES), Types::All),
-    argument(key::GROUP_SIZE, Kind::Count(1, POSITION_MAX), Types::Quorum),
-    argument(key::SINGLE_ACTIVE_CONSUMER, Kind::Flag, Types::Queues),
-    argument(key::GROUP_BY, Kind::GroupBy, Types::Queues),
-    argument(key::MAX_PRIORITY, Kind::Count(0, 255), Types::Classic),
-    spec(key::MESSAGE_TTL, Kind::Count(0, TTL_MS_MAX), Rule::Smaller, Types::Queues),
-    spec(key::EXPIRES, DURATION, Rule::Smaller, Types::Queues),
-    spec(key::MAX_LENGTH, LENGTH, Rule::Smaller, Types::Queues),
-    spec(key::MAX_BYTES, LENGTH, Rule::PolicyOnStream, Types::All),
-    spec(key::OVERFLOW, OVERFLOWS, Rule::PolicyOnQuorum, Types::Queues),
-    spec(key::DELIVERY_LIMIT, Kind::Limit, Rule::Smaller, Types::Quorum),
-    spec(key::DEAD_LETTER_EXCHANGE, Kind::Exchange, Rule::Declared, Types::Queues),
-    spec(key::DEAD_LETTER_KEY, Kind::RoutingKey, Rule::Declared, Types::Queues),
-    spec(key::DEAD_LETTER_STRATEGY, STRATEGIES, Rule::Declared, Types::Quorum),
-    lenient(key::CONSUMER_TIMEOUT, DURATION, Rule::Smaller, Types::All),
-    lenient(key::RETRY_TYPE, RETRY_TYPES, Rule::Declared, Types::Quorum),
-    lenient(key::RETRY_MIN, DURATION, Rule::Declared, Types::Quorum),
-    lenient(key::RETRY_MAX, DURATION, Rule::Declared, Types::Quorum),
-    spec(key::RETRY_FACTOR, Kind::Number(1, 100), Rule::Declared, Types::Quorum),
-    spec(key::RETRY_JITTER, Kind::Number(0, 1), Rule::Declared, Types::Quorum),
-    lenient(key::MAX_AGE, Kind::Interval, Rule::PolicyOnStream, Types::Stream),
-    // For all types, so that adding it to a policy does not change which queues the policy covers.
-    lenient(key::IGNORE_PRIORITIES, Kind::Flag, Rule::Declared, Types::All),
-    // Only the creation of a queue checks these, so that an older queue can be declared again.
-    lenient(key::DEDUPLICATION, Kind::Flag, Rule::Declared, Types::All),
-    lenient(
-        key::DEDUPLICATE_BY,
-        Kind::Choice(&["header", BY_MESSAGE_ID]),
-        Rule::Declared,
-        Types::All,
-    ),
-    lenient(key::DEDUPLICATION_HEADER, Kind::HeaderName, Rule::Declared, Types::All),
-    lenient(key::CACHE_TTL, DURATION, Rule::Declared, Types::All),
-    lenient(key::CACHE_SIZE, Kind::Count(1, POSITION_MAX), Rule::Declared, Types::All),
-    // For all types, so that a stored policy with it keeps the queues that it covers.
-    ignored(
-        "consumer-disconnected-timeout",
-        "messages are requeued when the session of their consumer's broker expires",
-        Types::All,
-    ),
-    ignored("ha-mode", REPLICATED, Types::Classic),
-    ignored("ha-params", REPLICATED, Types::Classic),
-    ignored("ha-promote-on-failure", REPLICATED, Types::Classic),
-    ignored("ha-promote-on-shutdown", REPLICATED, Types::Classic),
-    ignored("ha-sync-batch-size", REPLICATED, Types::All),
-    ignored("ha-sync-mode", REPLICATED, Types::Classic),
-    ignored("target-group-size", "a queue keeps its number of replicas", Types::Quorum),
-    ignored("queue-leader-locator", BALANCED, Types::All),
-    ignored("queue-master-locator", BALANCED, Types::Classic),
-    ignored("queue-mode", ONE_FORMAT, Types::Classic),
-    Spec { argument_types: Types::Classic, ..ignored("queue-version", ONE_FORMAT, Types::Queues) },
-    ignored("max-in-memory-bytes", ONE_FORMAT, Types::Quorum),
-    ignored("max-in-memory-length", ONE_FORMAT, Types::Quorum),
-    lenient(key::UPSTREAM, Kind::Upstreams, Rule::Declared, Types::All),
-    lenient(key::UPSTREAM_PATTERN, Kind::Upstreams, Rule::Declared, Types::All),
-    lenient(key::UPSTREAM_SET, Kind::Upstreams, Rule::Declared, Types::All),
-    ignored(
-        "initial-cluster-size",
-        "only the declaration of a stream sets its replicas",
-        Types::Stream,
-    ),
-    ignored("stream-filter-size-bytes", "filters are exact", Types::All),
-    ignored("stream-max-segment-size-bytes", "retention removes single batches", Types::Stream),
-];
+// A key is for all types where adding it to a policy must not change the queues that the policy
+// covers. Only a queue's creation checks the deduplication options.
+options! {
+    /// The [type](../use/queues.md#queue-types) of the queue.
+    QUEUE_TYPE = "queue-type": field(Kind::Choice(QUEUE_TYPES), All).declared_only()
+        .or("The virtual host's; native from the CLI and Rust");
+    /// The number of replicas, up to 7.
+    GROUP_SIZE = "quorum-initial-group-size": field(POSITIVE, Quorum).declared_only()
+        .or("3").named("--replicas", "replicas");
+    /// Delivers to [one consumer at a time](../use/consumers.md#single-active-consumer).
+    SINGLE_ACTIVE_CONSUMER = "single-active-consumer": field(Kind::Flag, Queues).declared_only()
+        .named("--single-active-consumer", "single_active_consumer");
+    /// What names a message's [group](../use/groups.md).
+    GROUP_BY = "group-by": argument(Kind::GroupBy, Queues).declared_only()
+        .named("--group-by", "group_by");
+    /// The highest [priority](../use/priorities.md).
+    MAX_PRIORITY = "max-priority": field(Kind::Count(0, 255), Classic).declared_only()
+        .or("None; a quorum queue has priorities").named("--max-priority", "limits.max_priority");
+    /// The milliseconds after which a message [expires](../use/ttl-and-limits.md).
+    MESSAGE_TTL = "message-ttl": field(Kind::Count(0, TTL_MS_MAX), Queues).rule(Rule::Smaller)
+        .named("--message-ttl", "limits.message_ttl_ms");
+    /// The milliseconds without use after which the queue is deleted.
+    EXPIRES = "expires": field(DURATION, Queues).rule(Rule::Smaller)
+        .named("--expires", "lifetime.expires_ms");
+    /// The most ready messages.
+    MAX_LENGTH = "max-length": field(LENGTH, Queues).rule(Rule::Smaller)
+        .named("--max-length", "limits.max_length");
+    /// The most bytes of ready messages, or of a stream.
+    MAX_BYTES = "max-length-bytes": field(LENGTH, All).rule(Rule::PolicyOnStream)
+        .named("--max-bytes", "limits.max_bytes");
+    /// What a queue does at its [length limit](../use/ttl-and-limits.md#queue-length-limits).
+    OVERFLOW = "overflow": field(OVERFLOWS, Queues).rule(Rule::PolicyOnQuorum)
+        .or("`drop-head`").named("--overflow", "limits.overflow");
+    /// The most [requeues](../use/retries.md) of a message. -1 is unlimited.
+    DELIVERY_LIMIT = "delivery-limit": field(Kind::Limit, Quorum).rule(Rule::Smaller)
+        .or("None; 20 in a quorum or native queue with a dead-letter exchange")
+        .named("--delivery-limit", "limits.delivery_limit");
+    /// The exchange for [dead letters](../use/dead-letters.md).
+    DEAD_LETTER_EXCHANGE = "dead-letter-exchange": field(Kind::Exchange, Queues)
+        .named("--dead-letter-exchange", "dead_letters.exchange");
+    /// The routing key of dead letters.
+    DEAD_LETTER_KEY = "dead-letter-routing-key": field(Kind::RoutingKey, Queues)
+        .or("The message's own").named("--dead-letter-routing-key", "dead_letters.routing_key");
+    /// Whether a dead letter without a route is dropped or waits.
+    DEAD_LETTER_STRATEGY = "dead-letter-strategy": argument(STRATEGIES, Quorum)
+        .or("Only failed jobs are kept; `at-least-once` in a native queue");
+    /// The milliseconds for which a consumer may [hold a message](../use/consumers.md#consumer-timeout).
+    CONSUMER_TIMEOUT = "consumer-timeout": option(DURATION, All).rule(Rule::Smaller).lenient()
+        .named("--consumer-timeout", "");
+    /// Which requeues are [delayed](../use/retries.md#delayed-retries).
+    RETRY_TYPE = "delayed-retry-type": option(RETRY_TYPES, Quorum).lenient()
+        .or("`disabled`; every requeue with a factor");
+    /// The first retry delay in milliseconds.
+    RETRY_MIN = "delayed-retry-min": option(DURATION, Quorum).lenient()
+        .named("--retry-delay", "limits.retries");
+    /// The longest retry delay in milliseconds.
+    RETRY_MAX = "delayed-retry-max": option(DURATION, Quorum).lenient()
+        .or("The first delay; 10 minutes with a factor").named("--retry-delay-max", "limits.retries");
+    /// Multiplies the delay at each retry. Without a factor, the delays grow linearly.
+    RETRY_FACTOR = "delayed-retry-factor": option(Kind::Number(1, 100), Quorum)
+        .or("None; 2 with `--retry-delay`").named("--retry-factor", "limits.retries");
+    /// The fraction by which a retry delay may vary.
+    RETRY_JITTER = "delayed-retry-jitter": option(Kind::Number(0, 1), Quorum)
+        .or("0; 0.1 with a factor").named("--retry-jitter", "limits.retries");
+    /// How long a [stream](../use/streams.md#retention) retains a message, such as `7D`.
+    MAX_AGE = "max-age": argument(Kind::Interval, Stream).rule(Rule::PolicyOnStream).lenient()
+        .fixed().named("--max-age", "StreamOptions::max_age");
+    /// Makes a quorum queue deliver in the order of arrival.
+    IGNORE_PRIORITIES = "ignore-priorities": argument(Kind::Flag, All).lenient().fixed();
+    /// Drops [duplicates](../use/deduplication.md).
+    DEDUPLICATION = "message-deduplication": argument(Kind::Flag, All).lenient().fixed()
+        .named("--deduplicate-by", "deduplication");
+    /// What identifies a duplicate.
+    DEDUPLICATE_BY = "deduplicate-by": argument(KEY_SOURCES, All).lenient().fixed()
+        .or("`header`").named("--deduplicate-by", "deduplication");
+    /// The header with a message's deduplication key.
+    DEDUPLICATION_HEADER = "deduplication-header": argument(Kind::HeaderName, All).lenient().fixed()
+        .or("`x-deduplication-header`").named("--deduplicate-by", "deduplication");
+    /// The milliseconds for which a deduplication key is remembered.
+    CACHE_TTL = "cache-ttl": argument(DURATION, All).lenient()
+        .or("Until its message leaves").named("--cache-ttl", "deduplication");
+    /// The most deduplication keys whose messages have left.
+    CACHE_SIZE = "cache-size": argument(POSITIVE, All).lenient()
+        .named("--cache-size", "deduplication");
+    /// The [upstream](../operate/links.md#federation) of a federated queue.
+    UPSTREAM = "federation-upstream": field(Kind::Upstreams, All).lenient().fixed();
+    /// A pattern for the names of its upstreams.
+    UPSTREAM_PATTERN = "federation-upstream-pattern": field(Kind::Upstreams, All).lenient().fixed();
+    /// The set of its upstreams.
+    UPSTREAM_SET = "federation-upstream-set": field(Kind::Upstreams, All).lenient().fixed();
+    [
+        ignored(
+            "consumer-disconnected-timeout",
+            "messages are requeued when the session of their consumer's broker expires",
+            All,
+        ),
+        ignored("ha-mode", REPLICATED, Classic),
+        ignored("ha-params", REPLICATED, Classic),
+        ignored("ha-promote-on-failure", REPLICATED, Classic),
+        ignored("ha-promote-on-shutdown", REPLICATED, Classic),
+        ignored("ha-sync-batch-size", REPLICATED, All),
+        ignored("ha-sync-mode", REPLICATED, Classic),
+        ignored("target-group-size", "a queue keeps its number of replicas", Quorum),
+        ignored("queue-leader-locator", BALANCED, All),
+        ignored("queue-master-locator", BALANCED, Classic),
+        ignored("queue-mode", ONE_FORMAT, Classic),
+        Spec { argument_types: Classic, ..ignored("queue-version", ONE_FORMAT, Queues) },
+        ignored("max-in-memory-bytes", ONE_FORMAT, Quorum),
+        ignored("max-in-memory-length", ONE_FORMAT, Quorum),
+        ignored("initial-cluster-size", "only the declaration of a stream sets its replicas", Stream),
+        ignored("stream-filter-size-bytes", "filters are exact", All),
+        ignored("stream-max-segment-size-bytes", "retention removes single batches", Stream),
+    ]
+}
+
+/// Whether a native queue holds the option of this key among its `further` options.
+#[must_use]
+pub fn is_further(key: &str) -> bool {
+    Spec::of_key(key).is_some_and(|spec| spec.home == Home::Further)
+}
 
 impl Spec {
     /// The option with this key.
@@ -272,65 +315,29 @@ impl Spec {
     pub(super) fn is_policy_key_of(&self, kind: QueueType) -> bool {
         self.policy_types.is_some_and(|types| types.includes(kind))
     }
-}
 
-impl Kind {
-    /// Checks and normalizes a value. Numbers and flags may be strings, as templates write them. A
-    /// count above its maximum becomes the maximum.
-    ///
-    /// # Errors
-    /// What is wrong with the value, as a phrase that follows the option's name.
-    pub fn read(self, value: &Value) -> Result<Value, String> {
-        let number = || integer(value).ok_or("must be an integer");
-        let text = || value.as_str().ok_or("must be a string");
-        let invalid = |error| format!("is invalid: {error}");
-        Ok(match self {
-            Kind::Count(min, max) => match number()? {
-                count if count >= min.cast_signed() => count.cast_unsigned().min(max).into(),
-                count => return Err(format!("is {count}; it must be at least {min}")),
-            },
-            Kind::Number(min, max) => {
-                let given = value.as_f64().or_else(|| value.as_str()?.parse().ok());
-                let valid = given.filter(|it| (f64::from(min)..=f64::from(max)).contains(it));
-                let valid = valid.ok_or(format!("must be a number from {min} to {max}"))?;
-                integer(value).map_or(valid.into(), Value::from)
-            }
-            Kind::Limit => number()?.clamp(-1, u32::MAX.into()).into(),
-            Kind::Flag => {
-                let flag = value.as_bool().or_else(|| value.as_str()?.parse().ok());
-                flag.ok_or("must be true or false")?.into()
-            }
-            Kind::Choice(allowed) => match text()? {
-                choice if allowed.contains(&choice) => choice.into(),
-                choice => return Err(format!("is {choice:?}; use one of {}", allowed.join(", "))),
-            },
-            Kind::Exchange => ExchangeName::new(text()?).map_err(invalid)?.as_str().into(),
-            Kind::RoutingKey => RoutingKey::new(text()?).map_err(invalid)?.as_str().into(),
-            Kind::GroupBy => {
-                let group_by = text()?.parse::<GroupBy>();
-                group_by.map_err(|error| format!("is invalid: {error}"))?.to_string().into()
-            }
-            Kind::HeaderName => match text()? {
-                name if (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) => name.into(),
-                _ => return Err(format!("must be a name of 1 to {HEADER_NAME_BYTES_MAX} bytes")),
-            },
-            Kind::Interval => match text()? {
-                interval if interval_ms(interval).is_some() => interval.into(),
-                other => {
-                    return Err(format!(
-                        "is {other:?}; use a number and one of Y, M, D, h, m, s, such as 7D"
-                    ));
-                }
-            },
-            Kind::Upstreams => text()?.into(),
-            Kind::Ignored(_) => value.clone(),
-        })
+    /// Released versions accept any value, so a declaration may not fail on it.
+    const fn lenient(self) -> Spec {
+        Spec { is_strict: false, ..self }
     }
-}
 
-/// An integer, also if a template wrote it as `"5"` or `5.0`.
-#[must_use]
-pub fn integer(value: &Value) -> Option<i64> {
-    let whole = value.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < 9e15);
-    value.as_i64().or(whole.map(|float| float as i64)).or_else(|| value.as_str()?.parse().ok())
+    const fn fixed(self) -> Spec {
+        Spec { is_updatable: false, ..self }
+    }
+
+    const fn declared_only(self) -> Spec {
+        Spec { policy_types: None, ..self.fixed() }
+    }
+
+    const fn rule(self, rule: Rule) -> Spec {
+        Spec { rule, ..self }
+    }
+
+    const fn or(self, default: &'static str) -> Spec {
+        Spec { default, ..self }
+    }
+
+    const fn named(self, flag: &'static str, rust: &'static str) -> Spec {
+        Spec { names: [flag, rust], ..self }
+    }
 }

@@ -1,38 +1,18 @@
 //! An update of a queue's declaration: new values for the options that can change in place. The
 //! broker and the preview both apply it with this code.
 
-use bellwether_protocol::client::{DeadLetters, QueueLimits, QueueOptions, RetryDelays};
-use serde_json::{Map, Value, json};
+use bellwether_protocol::client::{DeadLetters, QueueLimits, QueueOptions};
+use serde_json::Value;
 
-use super::{ARGUMENT_PREFIX, DEFAULT_EXPIRES_ARGUMENT, RETRY_KEYS, Settings, Spec, key};
-
-/// The key of the native retry delays, whose value is an object with the fields of [`RetryDelays`].
-pub const RETRIES: &str = "retries";
-
-/// The options that an update can change.
-pub const UPDATABLE_KEYS: [&str; 12] = [
-    key::MESSAGE_TTL,
-    key::EXPIRES,
-    key::MAX_LENGTH,
-    key::MAX_BYTES,
-    key::OVERFLOW,
-    key::DELIVERY_LIMIT,
-    key::DEAD_LETTER_EXCHANGE,
-    key::DEAD_LETTER_KEY,
-    key::DEAD_LETTER_STRATEGY,
-    key::CACHE_TTL,
-    key::CACHE_SIZE,
-    RETRIES,
-];
+use super::backoff::merged_retries;
+use super::native::further_object;
+use super::{
+    ARGUMENT_PREFIX, DEFAULT_EXPIRES_ARGUMENT, Object, RETRIES, RETRY_KEYS, SPECS, Settings, Spec,
+    is_further, key, retries_json, value_text,
+};
 
 /// The longest JSON text of an update. One with the longest names takes about a quarter of it.
-pub(super) const TEXT_BYTES_MAX: usize = 16 * 1024;
-
-/// The defaults of an exponential backoff. The longest delay is at least the first.
-pub const DEFAULT_RETRIES: RetryDelays =
-    RetryDelays { first_ms: 0, factor_percent: 200, jitter_percent: 10, most_ms: 600_000 };
-
-type Arguments = Map<String, Value>;
+const TEXT_BYTES_MAX: usize = 16 * 1024;
 
 /// Valid new values by key. `null` removes an option.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,10 +32,10 @@ impl Update {
 
     /// # Errors
     /// What is wrong with the first invalid entry.
-    pub fn read(entries: &Map<String, Value>) -> Result<Update, String> {
+    pub fn read(entries: &Object) -> Result<Update, String> {
         let mut values = Vec::new();
         for (name, value) in entries.iter().filter(|(name, _)| *name != RETRIES) {
-            let spec = Spec::of_key(name).filter(|spec| UPDATABLE_KEYS.contains(&spec.key));
+            let spec = Spec::of_key(name).filter(|spec| spec.is_updatable);
             let spec = spec.ok_or_else(|| not_updatable(name))?;
             let value = match value {
                 Value::Null => Value::Null,
@@ -99,30 +79,30 @@ impl Update {
     pub fn apply(
         &self,
         options: &mut QueueOptions,
-        mut arguments: Option<&mut Arguments>,
+        mut arguments: Option<&mut Object>,
     ) -> Result<(), String> {
-        if let Some(given) = &self.retries {
-            options.limits.retries = merged_retries(options.limits.retries, given)?;
-            if let Some(arguments) = arguments.as_deref_mut() {
-                for key in RETRY_KEYS {
-                    arguments.remove(&argument(key));
-                }
-            }
-        }
-        if self.values.is_empty() {
-            return Ok(());
-        }
         let mut settings = declared_settings(options, arguments.as_deref());
+        if let Some(given) = &self.retries {
+            settings.set_backoff(merged_retries(settings.backoff(), given)?);
+        }
         self.set_in(&mut settings);
         self.check_deduplication(&settings)?;
         let limits = match arguments {
-            Some(arguments) => {
-                self.write_arguments(arguments);
-                settings.stored_limits()
-            }
+            Some(_) => settings.stored_limits(),
             None => native_limits(&settings)?,
         };
-        let QueueLimits { max_priority, retries, .. } = options.limits;
+        let QueueLimits { max_priority, mut retries, .. } = options.limits;
+        let mut changed = Vec::from_iter(self.values.iter().map(|(key, _)| *key));
+        if self.retries.is_some() || changed.iter().any(|key| RETRY_KEYS.contains(key)) {
+            changed.extend(RETRY_KEYS);
+            retries = settings.whole_backoff();
+            if retries.is_some() {
+                settings.set_backoff(None);
+            }
+        }
+        for key in changed {
+            store(key, settings.values.get(key), options, arguments.as_deref_mut());
+        }
         options.limits = QueueLimits { max_priority, retries, ..limits };
         options.dead_letters = settings.dead_letters();
         options.lifetime.expires_ms = settings.count(key::EXPIRES);
@@ -150,47 +130,44 @@ impl Update {
             Ok(())
         }
     }
+}
 
-    fn write_arguments(&self, arguments: &mut Arguments) {
-        for (key, value) in &self.values {
-            match value {
-                Value::Null => arguments.remove(&argument(key)),
-                value => arguments.insert(argument(key), value.clone()),
-            };
-        }
+/// Checks the `further` options of a declaration, and moves each to where an update would put it.
+///
+/// # Errors
+/// What is wrong with the first invalid one.
+pub fn settle_further(
+    options: &mut QueueOptions,
+    arguments: Option<&mut Object>,
+) -> Result<(), String> {
+    let further = further_object(&std::mem::take(&mut options.further));
+    if let Some(name) = further.keys().find(|name| !is_further(name)) {
+        let known = Vec::from_iter(updatable_keys().filter(|key| is_further(key))).join(", ");
+        return Err(format!("the option '{name:.80}' cannot be set by name; these can: {known}"));
     }
+    if further.is_empty() { Ok(()) } else { Update::read(&further)?.apply(options, arguments) }
 }
 
 /// Whether an update can change or remove the queue argument of this name.
 #[must_use]
 pub fn is_updatable_argument(name: &str) -> bool {
-    let is_updatable = |key| UPDATABLE_KEYS.contains(&key) || RETRY_KEYS.contains(&key);
-    name == DEFAULT_EXPIRES_ARGUMENT
-        || Spec::of_argument(name).is_some_and(|it| is_updatable(it.key))
+    name == DEFAULT_EXPIRES_ARGUMENT || Spec::of_argument(name).is_some_and(|it| it.is_updatable)
 }
 
-/// The declared values of the [`UPDATABLE_KEYS`] that are set, in the form of an update.
+/// The declared values that an update can change, in the form of an update.
 #[must_use]
-pub fn updatable_values(options: &QueueOptions, arguments: Option<&Arguments>) -> Arguments {
-    let mut values = declared_settings(options, arguments).to_json();
-    values.retain(|key, _| UPDATABLE_KEYS.contains(&key.as_str()));
-    if let Some(delays) = options.limits.retries {
-        values.insert(RETRIES.to_owned(), retries_json(delays));
-    }
-    values
+pub fn updatable_values(options: &QueueOptions, arguments: Option<&Object>) -> Object {
+    let mut settings = declared_settings(options, arguments);
+    settings.values.retain(|key, _| updatable_keys().any(|updatable| updatable == *key));
+    settings.set(RETRIES, settings.backoff().map(retries_json));
+    settings.to_json()
 }
 
-/// The value of [`RETRIES`] for these delays.
-#[must_use]
-pub fn retries_json(delays: RetryDelays) -> Value {
-    let RetryDelays { first_ms, factor_percent, jitter_percent, most_ms } = delays;
-    json!({
-        "first_ms": first_ms, "factor_percent": factor_percent,
-        "jitter_percent": jitter_percent, "most_ms": most_ms,
-    })
+pub(super) fn updatable_keys() -> impl Iterator<Item = &'static str> {
+    SPECS.iter().filter(|spec| spec.is_updatable).map(|spec| spec.key).chain([RETRIES])
 }
 
-pub(super) fn parse_object(text: &str) -> Result<Map<String, Value>, String> {
+pub(super) fn parse_object(text: &str) -> Result<Object, String> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(format!("the update has {} bytes; {TEXT_BYTES_MAX} are allowed", text.len()));
     }
@@ -198,19 +175,30 @@ pub(super) fn parse_object(text: &str) -> Result<Map<String, Value>, String> {
 }
 
 pub(super) fn not_updatable(name: &str) -> String {
-    format!("{name:?} cannot be updated; these can: {}", UPDATABLE_KEYS.join(", "))
+    format!(
+        "{name:?} cannot be updated; these can: {}",
+        Vec::from_iter(updatable_keys()).join(", ")
+    )
 }
 
-pub(super) fn argument(key: &str) -> String {
-    format!("{ARGUMENT_PREFIX}{key}")
+/// Sets or removes an option where no field holds it.
+fn store(key: &str, value: Option<&Value>, options: &mut QueueOptions, all: Option<&mut Object>) {
+    let name = format!("{ARGUMENT_PREFIX}{key}");
+    match (all, value) {
+        (Some(arguments), Some(value)) => drop(arguments.insert(name, value.clone())),
+        (Some(arguments), None) => drop(arguments.remove(&name)),
+        (None, Some(value)) if is_further(key) => {
+            *options = std::mem::take(options).with_option(key, value_text(value));
+        }
+        (None, _) => options.further.retain(|(name, _)| name != key),
+    }
 }
 
 /// The options that somebody chose. The default delivery limit is not among them, so that it ends
 /// with the dead-letter exchange instead of discarding messages.
-fn declared_settings(options: &QueueOptions, arguments: Option<&Arguments>) -> Settings {
-    let Some(arguments) = arguments else { return Settings::of_options(options) };
+fn declared_settings(options: &QueueOptions, arguments: Option<&Object>) -> Settings {
     let settings = Settings::of_declaration(options, arguments);
-    match arguments.contains_key(&argument(key::DELIVERY_LIMIT)) {
+    match arguments.is_none_or(|all| all.contains_key("x-delivery-limit")) {
         true => settings,
         false => settings.without_implied_delivery_limit(),
     }
@@ -230,56 +218,17 @@ fn native_limits(settings: &Settings) -> Result<QueueLimits, &'static str> {
     Ok(settings.limits())
 }
 
-/// A field that `given` omits keeps its current value. A default maximum follows the first delay,
-/// so that a declaration with only that delay matches the result.
-fn merged_retries(
-    current: Option<RetryDelays>,
-    given: &Value,
-) -> Result<Option<RetryDelays>, String> {
-    let fields = match given {
-        Value::Null => return Ok(None),
-        Value::Object(fields) => fields,
-        _ => return Err("retries must be an object or null".to_owned()),
-    };
-    if current.is_none() && !fields.contains_key("first_ms") {
-        return Err("the queue has no retry delays yet; also give the first delay".to_owned());
-    }
-    let mut delays = current.unwrap_or(DEFAULT_RETRIES);
-    if delays.most_ms == delays.first_ms.max(DEFAULT_RETRIES.most_ms) {
-        delays.most_ms = DEFAULT_RETRIES.most_ms;
-    }
-    for (name, value) in fields {
-        match name.as_str() {
-            "first_ms" => delays.first_ms = retry_field(name, value)?,
-            "factor_percent" => delays.factor_percent = retry_field(name, value)?,
-            "jitter_percent" => delays.jitter_percent = retry_field(name, value)?,
-            "most_ms" => delays.most_ms = retry_field(name, value)?,
-            _ => {
-                return Err(format!(
-                    "retries has no field {name:?}; use first_ms, factor_percent, jitter_percent \
-                     or most_ms"
-                ));
-            }
-        }
-    }
-    if !fields.contains_key("most_ms") {
-        delays.most_ms = delays.most_ms.max(delays.first_ms);
-    }
-    Ok(Some(delays))
-}
-
-fn retry_field<N: TryFrom<u64>>(name: &str, value: &Value) -> Result<N, String> {
-    let number = value.as_u64().and_then(|number| N::try_from(number).ok());
-    number.ok_or_else(|| format!("retries.{name} is {value}; it must be an integer in its range"))
-}
-
 #[cfg(test)]
 mod tests {
+    use bellwether_protocol::client::RetryDelays;
+    use serde_json::json;
+
     use super::*;
+    use crate::DEFAULT_RETRIES;
 
     fn apply(
         options: &mut QueueOptions,
-        arguments: Option<&mut Arguments>,
+        arguments: Option<&mut Object>,
         values: &Value,
     ) -> Result<(), String> {
         Update::parse(&values.to_string())?.apply(options, arguments)
@@ -322,7 +271,7 @@ mod tests {
     #[test]
     fn stored_queue_gains_a_strategy_and_loses_the_default_limit_with_its_exchange() {
         let mut options = QueueOptions::default();
-        let mut arguments = Map::new();
+        let mut arguments = Object::new();
         let strategy = json!({"dead-letter-strategy": "at-least-once"});
         apply(&mut options, Some(&mut arguments), &strategy).unwrap();
         apply(&mut options, Some(&mut arguments), &dead_letters_to(Some("dead"))).unwrap();
@@ -330,6 +279,36 @@ mod tests {
         assert_eq!(arguments["x-dead-letter-strategy"], "at-least-once");
         apply(&mut options, Some(&mut arguments), &dead_letters_to(None)).unwrap();
         assert_eq!(options, QueueOptions::default());
+    }
+
+    #[test]
+    fn retry_keys_and_a_backoff_replace_each_other() {
+        let mut options = QueueOptions::default();
+        apply(&mut options, None, &json!({"retries": {"first_ms": 5}})).unwrap();
+        apply(&mut options, None, &json!({"delayed-retry-min": 7})).unwrap();
+        assert_eq!(options.limits.retries, Some(RetryDelays { first_ms: 7, ..DEFAULT_RETRIES }));
+        assert!(options.further.is_empty());
+        apply(&mut options, None, &json!({"delayed-retry-type": "failed"})).unwrap();
+        assert_eq!((options.limits.retries, options.further.len()), (None, RETRY_KEYS.len()));
+        let (before, values) = (options.clone(), updatable_values(&options, None));
+        apply(&mut options, None, &values.into()).unwrap();
+        assert_eq!(options, before);
+        apply(&mut options, None, &json!({"retries": null})).unwrap();
+        assert_eq!(options, QueueOptions::default());
+    }
+
+    #[test]
+    fn only_options_without_a_field_are_set_by_name() {
+        let named = |key, value| QueueOptions::default().with_option(key, value);
+        let (mut options, mut arguments) = (named("consumer-timeout", "5"), Object::new());
+        settle_further(&mut options, Some(&mut arguments)).unwrap();
+        assert_eq!(json!(arguments), json!({"x-consumer-timeout": 5}));
+        assert_eq!(options, QueueOptions::default());
+        for (key, reason) in [("dead-letter-exchange", "by name"), ("consumer-timeout", "integer")]
+        {
+            let error = settle_further(&mut named(key, "dead"), None).unwrap_err();
+            assert!(error.contains(reason), "{error}");
+        }
     }
 
     #[test]

@@ -2,12 +2,10 @@
 
 use bellwether_amqp::ARGUMENTS_JSON_BYTES_MAX;
 use bellwether_cluster::auth::Rights;
-use bellwether_cluster::metadata::{
-    Catalog, as_redeclared, is_same_deduplication, is_same_grouped_queue, is_same_stream,
-    refused_declaration,
-};
+use bellwether_cluster::metadata::{Catalog, check_redeclared};
 use bellwether_coordinator::records;
 use bellwether_frontends_common::topology::{NewQueue, Topology};
+use bellwether_options::settle_further;
 use bellwether_protocol::client::{
     AmqpDeclaration, AmqpRequest, Destination, Response, TopologyQuery,
 };
@@ -36,8 +34,10 @@ pub(super) async fn execute(
             let page = page(topology.catalog(), host, rights, after.as_ref());
             return Ok(Response::AmqpDeclarations(page));
         }
-        AmqpRequest::DeclareQueue { queue, options, declaration } => {
-            let wanted = to_record(&declaration)?;
+        AmqpRequest::DeclareQueue { queue, mut options, declaration } => {
+            let mut wanted = to_record(&declaration)?;
+            settle_further(&mut options, Some(&mut wanted.arguments))
+                .map_err(|text| ErrorBody::not_done(ErrorCode::InvalidOption, text))?;
             let new = NewQueue {
                 name: &queue,
                 options: &options,
@@ -46,15 +46,10 @@ pub(super) async fn execute(
                 is_server_named: false,
             };
             let (found, created) = topology.create_queue(host, new).await?;
-            let found = as_redeclared(&found, &options, Some(&wanted.arguments));
-            let is_same = is_same_stream(&found, &options, &wanted)
-                .or_else(|| is_same_grouped_queue(&found, &options, &wanted))
-                .map(|is_same| is_same && is_same_deduplication(&found, &wanted));
-            let is_same = created || is_same.unwrap_or(found.amqp.as_ref() == Some(&wanted));
-            return match is_same && found.owner.is_none() {
-                true => Ok(Response::Done),
-                false => Err(refused_declaration(&found, &options, &wanted)),
-            };
+            if !created {
+                check_redeclared(&found, &options, Some(&wanted))?;
+            }
+            return Ok(Response::Done);
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
             let wanted = to_record(&declaration)?;

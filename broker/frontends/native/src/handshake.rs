@@ -301,6 +301,7 @@ fn welcome(service: &Service, version: u16, proof: Option<LoginData>) -> Welcome
         schedules: true,
         steps: true,
         allowances: true,
+        further_options: true,
     }
 }
 

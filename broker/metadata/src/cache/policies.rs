@@ -284,9 +284,8 @@ impl Policies {
         });
         let (policy, none) = (chosen.map(|one| &one.details.policy), PolicySettings::default());
         let given = chosen.map_or(&none, |one| &one.for_queues);
-        let retries = policy.and_then(|policy| policy.options.limits.retries);
-        let caps = operator_policy.map(|one| &one.caps);
-        let mut effective = Effective::new(declared, target.kind, given, retries, caps);
+        let caps = operator_policy.map_or(&none, |one| &one.caps);
+        let mut effective = Effective::new(declared, &target, given, caps);
         if staged.is_some() && !is_internal(declared) {
             effective.suspend_drops();
         }
@@ -307,7 +306,6 @@ impl Policies {
             })
         });
         effective.operator_cap = operator_policy.and_then(CompiledOperatorPolicy::length_cap);
-        effective.drops_failures = target.skips_at_most_once;
         effective.settings.ignored.extend(target.skipped);
         Resolved { effective, policy, operator_policy }
     }

@@ -40,17 +40,6 @@ pub fn check(lifetime: Lifetime) -> Result<(), ErrorBody> {
     }
 }
 
-/// Describes how a queue's lifetime options differ from the requested ones.
-pub(crate) fn differences(is: Lifetime, asked: Lifetime) -> impl Iterator<Item = String> {
-    let each = |lifetime: Lifetime| {
-        let expires = lifetime.expires_ms.map_or_else(|| "none".to_owned(), |ms| ms.to_string());
-        [("expires_ms", expires), ("auto_delete", lifetime.auto_delete.to_string())]
-    };
-    let both = each(is).into_iter().zip(each(asked));
-    both.filter(|((_, is), (_, asked))| is != asked)
-        .map(|((what, is), (_, asked))| format!("{what} is {is}, not {asked}"))
-}
-
 fn parse(document: &Document) -> Result<QueueDefinition, ErrorBody> {
     QueueDefinition::parse(&document.bytes).map_err(|error| super::exchanges::unreadable(&error))
 }

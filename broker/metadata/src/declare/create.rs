@@ -8,6 +8,7 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     AmqpDeclaration, ExchangeRecord, QueueDefinition, REPLICAS_MAX,
 };
+use bellwether_options::settle_further;
 use bellwether_protocol::client::{ExchangeOptions, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{POSITION_MAX, QueueId};
@@ -49,7 +50,7 @@ impl Declarations {
         amqp: Option<AmqpDeclaration>,
         is_ephemeral: bool,
     ) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
-        let options = checked_queue(name, options, amqp.as_ref())?;
+        let options = self.checked_new_queue(name, options, amqp.as_ref())?;
         // Each attempt chooses its own id.
         let mut wanted =
             QueueDefinition { amqp, ..definition(QueueId(Uuid::nil()), host, name, &options) };
@@ -131,6 +132,20 @@ impl Declarations {
             }
         }
         Err(raced())
+    }
+
+    /// Like [`checked_queue`], and refuses the options that the previous release would skip.
+    pub(super) fn checked_new_queue(
+        &self,
+        name: &QueueName,
+        options: QueueOptions,
+        amqp: Option<&AmqpDeclaration>,
+    ) -> Result<QueueOptions, ErrorBody> {
+        let options = checked_queue(name, options, amqp)?;
+        if let Some((key, _)) = options.further.first() {
+            self.catalog.require_finalized(&format!("{key} in a native declaration"))?;
+        }
+        Ok(options)
     }
 
     /// Partitions that are created at once, as by an import, would all get the same brokers.
@@ -227,10 +242,12 @@ impl Declarations {
 /// Validates a queue's name and options. Returns the options to store.
 pub(super) fn checked_queue(
     name: &QueueName,
-    options: QueueOptions,
+    mut options: QueueOptions,
     amqp: Option<&AmqpDeclaration>,
 ) -> Result<QueueOptions, ErrorBody> {
     reject_reserved(name)?;
+    settle_further(&mut options, amqp.map(|amqp| amqp.arguments.clone()).as_mut())
+        .map_err(|text| ErrorBody::not_done(ErrorCode::InvalidOption, text))?;
     delay_queues::check_declaration(name, &options, amqp)?;
     match (amqp, groups::group_by(amqp)) {
         (None, _) => checked_native(options),

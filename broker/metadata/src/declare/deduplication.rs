@@ -1,20 +1,12 @@
 //! Declaring deduplicating queues and policies. Releases up to 0.1.4 accepted any value for the
 //! arguments, so only the creation of a queue checks them.
 
-use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
+use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_options::{Settings, deduplication_arguments, is_deduplication_argument, key};
 use bellwether_protocol::deduplication::Deduplication;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 
 use super::streams::is_stream;
-
-/// Whether `found` was declared to deduplicate as `wanted` asks. For a queue of an earlier release
-/// that is always so, because its declaration must keep succeeding.
-#[must_use]
-pub fn is_same_deduplication(found: &QueueDefinition, wanted: &AmqpDeclaration) -> bool {
-    let is_of_earlier_release = has_arguments(found.amqp.as_ref()) && !found.reads_deduplication;
-    is_of_earlier_release || declared(found.amqp.as_ref()) == declared(Some(wanted))
-}
 
 pub(super) fn has_arguments(amqp: Option<&AmqpDeclaration>) -> bool {
     amqp.is_some_and(|amqp| amqp.arguments.keys().any(|name| is_deduplication_argument(name)))

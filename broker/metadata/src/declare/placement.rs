@@ -161,6 +161,7 @@ pub fn definition(
         limits: queue_limits::stored(options),
         dead_letters: options.dead_letters.clone(),
         lifetime: options.lifetime,
+        further: options.further.clone(),
         used: false,
         amqp: None,
         owner: None,

@@ -1,5 +1,5 @@
 //! Queue limits (message TTL, delivery limit, maximum length, priorities, retries) and dead-
-//! lettering options: validation and comparison.
+//! lettering options: validation.
 
 use bellwether_options::DEFAULT_DELIVERY_LIMIT;
 use bellwether_protocol::client::{DeadLetters, Overflow, QueueLimits, QueueOptions, RetryDelays};
@@ -110,36 +110,6 @@ pub(super) fn check_retries(delays: RetryDelays) -> Result<(), ErrorBody> {
     Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
 }
 
-/// Describes how a queue's limits and dead-lettering options differ from the requested ones. Both
-/// must be as they are [`stored`].
-pub(crate) fn differences(
-    is: (QueueLimits, &DeadLetters),
-    asked: (QueueLimits, &DeadLetters),
-) -> impl Iterator<Item = String> {
-    let each = |(limits, dead): (QueueLimits, &DeadLetters)| {
-        let number = |number: Option<u64>| number.map(|number| number.to_string());
-        [
-            ("message_ttl_ms", number(limits.message_ttl_ms)),
-            ("delivery_limit", number(limits.delivery_limit.map(u64::from))),
-            ("max_length", number(limits.max_length)),
-            ("max_bytes", number(limits.max_bytes)),
-            ("overflow", Some(limits.overflow.to_string())),
-            ("max_priority", number(limits.max_priority.map(u64::from))),
-            ("retries", limits.retries.map(|delays| delays.to_string())),
-            ("dead_letter_exchange", dead.exchange.as_ref().map(|name| format!("{name:?}"))),
-            ("dead_letter_routing_key", dead.routing_key.as_ref().map(|key| format!("{key:?}"))),
-        ]
-    };
-    let both = each(is).into_iter().zip(each(asked));
-    both.filter(|((_, is), (_, asked))| is != asked).map(|((what, is), (_, asked))| {
-        format!("{what} is {}, not {}", or_none(is), or_none(asked))
-    })
-}
-
-fn or_none(value: Option<String>) -> String {
-    value.unwrap_or_else(|| "none".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use bellwether_protocol::names::{ExchangeName, RoutingKey};
@@ -161,24 +131,6 @@ mod tests {
     }
 
     #[test]
-    fn differing_options_are_reported_with_both_values() {
-        let limits = |message_ttl_ms, delivery_limit| QueueLimits {
-            message_ttl_ms,
-            delivery_limit,
-            ..QueueLimits::default()
-        };
-        let none = DeadLetters::default();
-        let text = |is, asked| differences((is, &none), (asked, &none)).collect::<Vec<_>>();
-        let is = limits(Some(5), Some(3));
-        assert_eq!(text(is, is), [""; 0]);
-        let asked = limits(None, None);
-        assert_eq!(
-            text(is, asked),
-            ["message_ttl_ms is 5, not none", "delivery_limit is 3, not none"]
-        );
-    }
-
-    #[test]
     fn invalid_length_limits_are_refused_with_the_allowed_range() {
         let none = QueueLimits::default();
         let refuses = Overflow::RejectPublish;
@@ -196,18 +148,6 @@ mod tests {
         }
         let limits = QueueLimits { max_length: Some(1), overflow: refuses, ..none };
         assert_eq!(checked_limits(limits), Ok(limits));
-        let asked = QueueLimits { max_bytes: Some(7), ..none };
-        let dead =
-            DeadLetters { exchange: Some(ExchangeName::new("lost").unwrap()), routing_key: None };
-        assert_eq!(
-            differences((limits, &dead), (asked, &DeadLetters::default())).collect::<Vec<_>>(),
-            [
-                "max_length is 1, not none",
-                "max_bytes is none, not 7",
-                "overflow is reject-publish, not drop-head",
-                "dead_letter_exchange is \"lost\", not none"
-            ]
-        );
     }
 
     #[test]

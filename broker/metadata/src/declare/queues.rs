@@ -18,8 +18,8 @@ use tracing::info;
 use uuid::Uuid;
 
 use super::ephemeral::held_exclusively;
-use super::placement::{Plan, min_isr};
-use super::update::as_redeclared;
+use super::placement::Plan;
+use super::redeclare::check_redeclared;
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
 use super::{Declarations, auto_delete, queue_limits};
@@ -44,7 +44,7 @@ impl Declarations {
         name: &QueueName,
         options: QueueOptions,
     ) -> Result<Response, ErrorBody> {
-        let options = super::create::checked_queue(name, options, None)?;
+        let options = self.checked_new_queue(name, options, None)?;
         let mut in_doubt = false;
         match self.create_or_find(host, name, &options, &mut in_doubt).await {
             Err(error) if in_doubt => Err(ErrorBody { outcome: Outcome::Unknown, ..error }),
@@ -65,9 +65,8 @@ impl Declarations {
     ) -> Option<Response> {
         let declared = self.catalog.find_queue(host, name)?;
         let queue = Box::new(self.catalog.summary(declared.queue)?);
-        let is_unchanged = declared.owner.is_none()
-            && queue.lifetime == Lifetime::default()
-            && differences(&declared, options).is_empty();
+        let is_unchanged = queue.lifetime == Lifetime::default()
+            && check_redeclared(&declared, options, None).is_ok();
         is_unchanged.then_some(Response::Declared { created: false, queue, warning: None })
     }
 
@@ -220,10 +219,7 @@ impl Existing {
         options: &QueueOptions,
         deadline: Instant,
     ) -> Result<Option<Response>, ErrorBody> {
-        let differences = differences(&self.definition, options);
-        if !differences.is_empty() {
-            return Err(super::refusal::refusal(&self.definition.name, &differences));
-        }
+        check_redeclared(&self.definition, options, None)?;
         if !declarations.record_redeclare(&self.definition, self.version, deadline).await? {
             return Ok(None);
         }
@@ -243,32 +239,6 @@ impl Existing {
         let queue = Box::new(declarations.catalog.summary(id).unwrap_or_else(own));
         Ok(Some(Response::Declared { created: false, queue, warning: None }))
     }
-}
-
-/// Describes how a queue differs from the requested options.
-fn differences(definition: &QueueDefinition, options: &QueueOptions) -> Vec<String> {
-    let definition = as_redeclared(definition, options, None);
-    let mut differences = Vec::new();
-    let mut differ = |what: &str, is: u8, asked: u8| {
-        if is != asked {
-            differences.push(format!("{what} is {is}, not {asked}"));
-        }
-    };
-    differ("replicas", definition.replicas_wanted, options.replicas);
-    differ("min_isr", definition.min_isr, min_isr(options));
-    if definition.class != options.class {
-        let (is, asked) = (definition.class, options.class);
-        differences.push(format!("class is {is}, not {asked}"));
-    }
-    if definition.single_active_consumer != options.single_active_consumer {
-        let (is, asked) = (definition.single_active_consumer, options.single_active_consumer);
-        differences.push(format!("single_active_consumer is {is}, not {asked}"));
-    }
-    let is = (definition.limits, &definition.dead_letters);
-    let asked = (queue_limits::stored(options), &options.dead_letters);
-    differences.extend(queue_limits::differences(is, asked));
-    differences.extend(auto_delete::differences(definition.lifetime, options.lifetime));
-    differences
 }
 
 async fn existing(

@@ -1,11 +1,10 @@
-//! Declaring streams: the options that a stream cannot have, and redeclarations.
+//! Declaring streams: the options that a stream cannot have.
 
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_options::{Kind, QueueType, Settings, Spec};
 use bellwether_protocol::client::{Lifetime, QueueLimits, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
-use bellwether_shard::names::QueueKind;
 
 const MAX_AGE: &str = "x-max-age";
 
@@ -48,19 +47,4 @@ pub(super) fn check_new_queue(wanted: &QueueDefinition) -> Result<(), ErrorBody>
         return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
     }
     Ok(())
-}
-
-/// For the declaration of a stream, whether `found` is that stream, whichever protocol created it.
-/// `None` for another declaration.
-pub fn is_same_stream(
-    found: &QueueDefinition,
-    options: &QueueOptions,
-    amqp: &AmqpDeclaration,
-) -> Option<bool> {
-    let found_age = found.amqp.as_ref().and_then(|found| found.arguments.get(MAX_AGE));
-    is_stream(Some(amqp)).then(|| {
-        QueueKind::of(found.queue).is_stream()
-            && (found.limits.max_bytes, found_age)
-                == (options.limits.max_bytes, amqp.arguments.get(MAX_AGE))
-    })
 }

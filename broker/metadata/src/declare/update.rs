@@ -2,14 +2,13 @@
 //! leaders and listings treat its values as declared ones. The values that it replaces stay beside
 //! the declaration, and only a redeclare reads them.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bellwether_amqp::ARGUMENTS_JSON_BYTES_MAX;
 use bellwether_coordinator::coordinator::{Coordinator, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::QueueDefinition;
-use bellwether_options::{Update, earlier, key};
+use bellwether_options::{Update, is_further, key, parse_earlier_values};
 use bellwether_protocol::client::{QueueLimits, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
@@ -21,6 +20,7 @@ use tokio::time::Instant;
 use super::create::checked_queue;
 use super::exchanges::unreadable;
 use super::queues::{RACES_MAX, raced};
+use super::redeclare::compared;
 use super::writes::Decision;
 use super::{Declarations, queue_limits};
 use crate::cache::effective::{DEFAULT_EXPIRES_ARGUMENT, declared_options, is_internal};
@@ -39,7 +39,10 @@ impl QueueUpdate {
     pub fn parse(values: &str, earlier_values: Option<&str>) -> Result<QueueUpdate, ErrorBody> {
         Ok(QueueUpdate {
             values: Update::parse(values).map_err(invalid)?,
-            earlier_values: earlier_values.map(earlier::parse).transpose().map_err(invalid)?,
+            earlier_values: earlier_values
+                .map(parse_earlier_values)
+                .transpose()
+                .map_err(invalid)?,
         })
     }
 
@@ -62,36 +65,16 @@ impl QueueUpdate {
             updated.amqp.is_none() && queue_limits::has_default_delivery_limit(&options);
         updated.limits = queue_limits::stored(&options);
         (updated.dead_letters, updated.lifetime) = (options.dead_letters, options.lifetime);
+        updated.further = options.further;
         match &self.earlier_values {
             Some(restored) => updated.earlier_values.clone_from(restored),
             None => {
                 let after = compared(&updated);
-                earlier::record(&mut updated.earlier_values, &compared(stored), &after);
+                compared(stored).record(&self.values, &after, &mut updated.earlier_values);
             }
         }
         Ok(updated)
     }
-}
-
-/// The queue as a redeclare must compare it: where the redeclare states an option's original or
-/// previous value, the result has that value too.
-#[must_use]
-pub fn as_redeclared<'a>(
-    found: &'a QueueDefinition,
-    asked: &QueueOptions,
-    asked_arguments: Option<&Map<String, Value>>,
-) -> Cow<'a, QueueDefinition> {
-    if found.earlier_values.is_empty() {
-        return Cow::Borrowed(found);
-    }
-    let mut options = QueueOptions { limits: found.limits, ..declared_options(found) };
-    earlier::rewind(&found.earlier_values, &mut options, asked);
-    let QueueOptions { limits, dead_letters, lifetime, .. } = options;
-    let mut rewound = QueueDefinition { limits, dead_letters, lifetime, ..found.clone() };
-    if let (Some(amqp), Some(asked)) = (&mut rewound.amqp, asked_arguments) {
-        earlier::rewind_window(&found.earlier_values, &mut amqp.arguments, asked);
-    }
-    Cow::Owned(rewound)
 }
 
 impl Declarations {
@@ -136,7 +119,14 @@ impl Declarations {
             };
             let stored =
                 QueueDefinition::parse(&document.bytes).map_err(|error| unreadable(&error))?;
-            let bytes = update.apply(&stored)?.to_bytes();
+            let updated = update.apply(&stored)?;
+            let further = updated.further.iter().map(|(key, _)| key);
+            if let Some(key) =
+                further.chain(updated.earlier_values.keys()).find(|it| is_further(it))
+            {
+                self.catalog.require_finalized(&format!("an update of {key}"))?;
+            }
+            let bytes = updated.to_bytes();
             let write = Write::Set { path: path.clone(), bytes, version: document.version };
             let is_stored = |session: Arc<dyn Coordinator>| async move {
                 let Some(now) = session.read(path).await? else { return Ok(false) };
@@ -180,10 +170,6 @@ fn checked(queue: &QueueDefinition, options: QueueOptions) -> Result<QueueOption
         ..QueueOptions::default()
     })?;
     checked_queue(&queue.name, QueueOptions { min_isr: None, ..options }, queue.amqp.as_ref())
-}
-
-fn compared(queue: &QueueDefinition) -> Map<String, Value> {
-    earlier::compared(&declared_options(queue), queue.amqp.as_ref().map(|amqp| &amqp.arguments))
 }
 
 fn invalid(text: String) -> ErrorBody {

@@ -124,5 +124,5 @@ async fn invalid_queue_expiry_is_refused_with_the_allowed_range() {
     world.declares(expiring()).await;
     let plain = QueueOptions { lifetime: Lifetime::default(), ..expiring() };
     let error = world.declarations.declare_queue(&host(), &queue("q"), plain).await.unwrap_err();
-    assert!(error.message.contains("expires_ms is 3600000, not none"), "{}", error.message);
+    assert!(error.message.contains("expires is 3600000, not none"), "{}", error.message);
 }

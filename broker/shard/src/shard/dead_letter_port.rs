@@ -14,6 +14,7 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, QueueId, Seq};
 use bellwether_protocol::message::{Message, MessageBlock};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
+use bellwether_protocol::unroutable::Unroutable;
 
 use bellwether_telemetry::memory::MemoryCharge;
 
@@ -46,7 +47,7 @@ impl SourceQueue {
             name: definition.name.clone(),
             exchange,
             routing_key: definition.dead_letters.routing_key.clone(),
-            drops_unroutable: definition.behavior.drops_unroutable,
+            drops_unroutable: definition.behavior.unroutable != Unroutable::Wait,
             restarts_history: definition.amqp.is_some(),
             is_delay_queue: definition.behavior.is_delay_queue,
             is_exchange_cache: definition.behavior.is_exchange_cache,

@@ -317,6 +317,7 @@ pub fn placeholder_definition(id: QueueId) -> QueueDefinition {
         inherited_type: None,
         reads_deduplication: false,
         earlier_values: Default::default(),
+        further: Vec::new(),
         absent_stores: Vec::new(),
         paused: false,
         placement: None,

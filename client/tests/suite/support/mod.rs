@@ -129,6 +129,7 @@ impl FakeBroker {
             schedules: true,
             steps: true,
             allowances: false,
+            further_options: false,
         }
     }
 }

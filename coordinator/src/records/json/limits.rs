@@ -46,62 +46,40 @@ pub struct RetriesJson {
 
 impl From<QueueLimits> for LimitsJson {
     fn from(limits: QueueLimits) -> LimitsJson {
-        let QueueLimits {
-            message_ttl_ms,
-            delivery_limit,
-            max_length,
-            max_bytes,
-            overflow,
-            max_priority,
-            retries,
-        } = limits;
-        let overflow = match overflow {
-            Overflow::DropHead => OverflowJson::DropHead,
-            Overflow::RejectPublish => OverflowJson::RejectPublish,
-        };
-        let retries = retries.map(|delays| {
-            let RetryDelays { first_ms, factor_percent, jitter_percent, most_ms } = delays;
-            RetriesJson { first_ms, factor_percent, jitter_percent, most_ms }
-        });
         LimitsJson {
-            message_ttl_ms,
-            delivery_limit,
-            max_length,
-            max_bytes,
-            overflow,
-            max_priority,
-            retries,
+            message_ttl_ms: limits.message_ttl_ms,
+            delivery_limit: limits.delivery_limit,
+            max_length: limits.max_length,
+            max_bytes: limits.max_bytes,
+            overflow: match limits.overflow {
+                Overflow::DropHead => OverflowJson::DropHead,
+                Overflow::RejectPublish => OverflowJson::RejectPublish,
+            },
+            max_priority: limits.max_priority,
+            retries: limits.retries.map(|delays| {
+                let RetryDelays { first_ms, factor_percent, jitter_percent, most_ms } = delays;
+                RetriesJson { first_ms, factor_percent, jitter_percent, most_ms }
+            }),
         }
     }
 }
 
 impl From<LimitsJson> for QueueLimits {
     fn from(json: LimitsJson) -> QueueLimits {
-        let LimitsJson {
-            message_ttl_ms,
-            delivery_limit,
-            max_length,
-            max_bytes,
-            overflow,
-            max_priority,
-            retries,
-        } = json;
-        let overflow = match overflow {
-            OverflowJson::DropHead => Overflow::DropHead,
-            OverflowJson::RejectPublish => Overflow::RejectPublish,
-        };
-        let retries = retries.map(|json| {
-            let RetriesJson { first_ms, factor_percent, jitter_percent, most_ms } = json;
-            RetryDelays { first_ms, factor_percent, jitter_percent, most_ms }
-        });
         QueueLimits {
-            message_ttl_ms,
-            delivery_limit,
-            max_length,
-            max_bytes,
-            overflow,
-            max_priority,
-            retries,
+            message_ttl_ms: json.message_ttl_ms,
+            delivery_limit: json.delivery_limit,
+            max_length: json.max_length,
+            max_bytes: json.max_bytes,
+            overflow: match json.overflow {
+                OverflowJson::DropHead => Overflow::DropHead,
+                OverflowJson::RejectPublish => Overflow::RejectPublish,
+            },
+            max_priority: json.max_priority,
+            retries: json.retries.map(|delays| {
+                let RetriesJson { first_ms, factor_percent, jitter_percent, most_ms } = delays;
+                RetryDelays { first_ms, factor_percent, jitter_percent, most_ms }
+            }),
         }
     }
 }

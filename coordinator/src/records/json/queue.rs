@@ -1,5 +1,7 @@
 //! The JSON forms of a queue's name and of its definition.
 
+use std::collections::BTreeMap;
+
 use bellwether_protocol::client::{DeadLetters, Lifetime, QueueClass, QueueLimits};
 use bellwether_protocol::ids::{BrokerId, Incarnation, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
@@ -44,6 +46,8 @@ struct DefinitionJson {
     expires_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     auto_delete: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    further: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     used: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -179,6 +183,7 @@ impl From<&QueueDefinition> for DefinitionJson {
                 .map(ToString::to_string),
             expires_ms: record.lifetime.expires_ms,
             auto_delete: record.lifetime.auto_delete,
+            further: record.further.iter().cloned().collect(),
             used: record.used,
             amqp: record.amqp.clone(),
             owner: record.owner.map(|owner| owner.to_string()),
@@ -228,6 +233,7 @@ impl TryFrom<DefinitionJson> for QueueDefinition {
             },
             dead_letters,
             lifetime: Lifetime { expires_ms: json.expires_ms, auto_delete: json.auto_delete },
+            further: json.further.into_iter().collect(),
             used: json.used,
             amqp: json.amqp,
             owner: json.owner.map(owner).transpose()?,

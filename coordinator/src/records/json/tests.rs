@@ -204,6 +204,7 @@ fn every_record_round_trips() {
         inherited_type: None,
         reads_deduplication: false,
         earlier_values: Default::default(),
+        further: Vec::new(),
         absent_stores: Vec::new(),
         paused: false,
         placement: None,

@@ -131,9 +131,9 @@ class FailureReasons(BrowserTest, QueueTest):
         grouped = "queue declare grouped --group-by routing-key"
         by_id = "queue declare once --deduplicate-by message-id --cache-ttl"
         for first, second, expected in [
-            (grouped, f"{grouped} --max-length 5", "max_length is none, not 5"),
+            (grouped, f"{grouped} --max-length 5", "max-length is none, not 5"),
             (f"{by_id} 1s", f"{by_id} 2s", "cache-ttl is 1000, not 2000"),
-            ("stream declare log", "stream declare log --max-age 1h", "max_age is none, not"),
+            ("stream declare log", "stream declare log --max-age 1h", "max-age is none, not"),
             ("queue declare plain", "stream declare plain", "type is queue, not stream"),
         ]:
             self.cluster.cli(*first.split())
@@ -143,11 +143,11 @@ class FailureReasons(BrowserTest, QueueTest):
         self.cluster.cli("queue", "declare", "own", "--delivery-limit=3", "--retry-delay=1s")
         said = self.errors("policy set p own --delivery-limit=9 --retry-delay=5m --max-length=9")
         self.assertIn("delivery-limit of policy p has no effect on queue own", said)
-        self.assertIn("retry-delay of policy p has no effect on queue own", said)
+        self.assertIn("delayed-retry-min of policy p has no effect on queue own", said)
         self.assertNotIn("max-length", said)
         described = json.loads(self.cluster.cli("queue", "describe", "own", "--json"))
         names = [one["name"] for one in described["ignored"]]
-        self.assertEqual(names, ["policy key delivery-limit", "policy key retry-delay"])
+        self.assertEqual(names, ["policy key delayed-retry-min", "policy key delivery-limit"])
         self.log_in()
         self.visit("queues", "/", "own")
         self.browser.see("dd", "the queue's own lower limit overrides it")

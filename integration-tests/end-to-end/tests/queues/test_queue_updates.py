@@ -165,9 +165,23 @@ class EditDialog(BrowserTest, UpdateTest):
         self.log_in()
         self.visit("queues", "/", "orders")
         self.browser.click("Edit")
-        self.browser.fill(first_ms="30000", max__length="2")
+        self.browser.fill(delayed__retry__min="30000", max__length="2")
         self.browser.click("", "[type=submit]")
         self.browser.click("Save anyway")
         self.wait_for("orders", [*"23"])
         retries = {**before["retries"], "first_ms": 30000}
-        self.assertEqual(self.options("orders"), {**before, "max-length": 2, "retries": retries})
+        changed = {"max-length": 2, "retries": retries, "delayed-retry-min": 30000}
+        self.assertEqual(self.options("orders"), {**before, **changed})
+
+    def test_the_dialog_keeps_the_kind_and_the_maximum_of_an_amqp_delay(self):
+        delays = {"delayed-retry-type": "failed", "delayed-retry-min": 500, "delayed-retry-max": 9000}
+        arguments = {f"x-{key}": value for key, value in delays.items()}
+        self.expect(201, self.http.put("/api/queues/%2F/mails", {"durable": True, "arguments": arguments}))
+        self.log_in()
+        self.visit("queues", "/", "mails")
+        self.browser.see("dd", "from the declaration")
+        self.browser.click("Edit")
+        self.browser.fill(delayed__retry__min="700", consumer__timeout="60000")
+        self.browser.click("", "[type=submit]")
+        expected = {**delays, "delayed-retry-min": 700, "consumer-timeout": 60000}
+        eventually("the update is stored", lambda: self.options("mails") == expected)

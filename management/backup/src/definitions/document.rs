@@ -12,7 +12,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_definitions::updates::EarlierValues;
 use bellwether_management::operations::option_text::retries_text;
-use bellwether_options::DEFAULT_DELIVERY_LIMIT;
+use bellwether_options::{DEFAULT_DELIVERY_LIMIT, is_further, parse_earlier_values};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::amqp::AmqpJson;
@@ -25,8 +25,11 @@ use crate::Failure;
 use crate::data;
 use crate::users::Users;
 
-/// The format that this version writes. Each format only adds keys: see docs/reference/formats.md.
-pub const FORMAT: u32 = 14;
+/// The newest format. Each format only adds keys: see docs/reference/formats.md.
+const FORMAT: u32 = 15;
+
+/// The format of a backup without further options, which the previous release can restore.
+pub const FORMAT_PREVIOUS: u32 = 14;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
 /// in `syntax.rs`.
@@ -65,6 +68,17 @@ pub struct Definitions {
     pub users: Option<Users>,
 }
 
+impl Definitions {
+    /// Raises the format if a queue has or had further options.
+    pub fn raise_format(&mut self) {
+        let mut earlier = self.earlier_values.values().flat_map(EarlierValues::keys);
+        if self.queues.values().any(|it| !it.further.is_empty()) || earlier.any(|it| is_further(it))
+        {
+            self.format = FORMAT;
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {
     pub replicas: u8,
@@ -84,6 +98,8 @@ pub struct Options {
     pub expires_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub auto_delete: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub further: BTreeMap<String, String>,
 }
 
 impl From<QueueOptions> for Options {
@@ -106,6 +122,7 @@ impl From<QueueOptions> for Options {
             dead_letter_routing_key,
             expires_ms,
             auto_delete,
+            further: options.further.into_iter().collect(),
         }
     }
 }
@@ -122,6 +139,7 @@ impl Options {
             limits: self.limits.into(),
             dead_letters: self.dead_letters()?,
             lifetime: Lifetime { expires_ms: self.expires_ms, auto_delete: self.auto_delete },
+            further: self.further.clone().into_iter().collect(),
             ..QueueOptions::default()
         })
     }
@@ -138,7 +156,15 @@ impl Options {
     pub fn fixed(&self) -> Options {
         let limits = LimitsJson { max_priority: self.limits.max_priority, ..LimitsJson::default() };
         let (dead_letter_exchange, dead_letter_routing_key, expires_ms) = (None, None, None);
-        Options { limits, dead_letter_exchange, dead_letter_routing_key, expires_ms, ..*self }
+        let further = BTreeMap::new();
+        Options {
+            limits,
+            dead_letter_exchange,
+            dead_letter_routing_key,
+            expires_ms,
+            further,
+            ..*self
+        }
     }
 
     fn dead_letters(&self) -> Result<DeadLetters, Failure> {
@@ -193,7 +219,7 @@ impl std::fmt::Display for Options {
         if self.auto_delete {
             f.write_str(", auto_delete")?;
         }
-        Ok(())
+        self.further.iter().try_for_each(|(key, value)| write!(f, ", {key:?} {value:?}"))
     }
 }
 
@@ -380,7 +406,7 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
         return Err(format!("paused lists {queue:?}, which is no queue of this file; remove it"));
     }
     for (queue, values) in &wanted.earlier_values {
-        bellwether_options::earlier::parse(&serde_json::json!(values).to_string())
+        parse_earlier_values(&serde_json::json!(values).to_string())
             .map_err(|why| format!("earlier_values of queue {queue:?}: {why}"))?;
     }
     for (queue, placement) in &wanted.placements {

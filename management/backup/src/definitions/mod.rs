@@ -28,7 +28,7 @@ use bellwether_client::Client;
 
 use crate::{Console, Failure, users};
 use amqp::AmqpJson;
-use document::{BindingJson, Exchange, FORMAT, Options};
+use document::{BindingJson, Exchange, FORMAT_PREVIOUS, Options};
 pub use document::{Definitions, parse};
 pub use parameters::ParameterJson;
 use placements::{PlacementJson, Placements};
@@ -74,6 +74,7 @@ pub async fn save(
             found.earlier_values.insert(name.to_string(), values);
         }
     }
+    found.raise_format();
 
     if with_users {
         found.users = Some(users::to_json(&users::read(client).await?)?);
@@ -161,7 +162,7 @@ async fn read_cluster(client: &Client, console: &dyn Console) -> Result<Definiti
     let virtual_host_options = VirtualHostJson::read(client).await?;
     let parameters = ParameterJson::read(client, console).await?;
     Ok(Definitions {
-        format: FORMAT,
+        format: FORMAT_PREVIOUS,
         virtual_host: client.virtual_host().to_string(),
         cluster: None,
         virtual_host_options,

@@ -40,7 +40,7 @@ const DOCUMENT: Shape = Fields(&[
 ]);
 const EXCHANGE: Shape = Fields(&[(&["kind", "internal", "auto_delete", "alternate"], &Any)]);
 const QUEUE: Shape = Fields(&[
-    (&["replicas", "min_isr", "class", "single_active_consumer", "auto_delete"], &Any),
+    (&["replicas", "min_isr", "class", "single_active_consumer", "auto_delete", "further"], &Any),
     (QUEUE_AND_POLICY_KEYS, &Any),
     (&["retries"], &RETRIES),
 ]);

@@ -36,6 +36,7 @@ fn definitions() -> Definitions {
                 dead_letter_routing_key: None,
                 expires_ms: None,
                 auto_delete: false,
+                further: BTreeMap::new(),
             },
         )]
         .into(),
@@ -79,6 +80,7 @@ fn existing_definitions_are_kept_and_missing_ones_are_created() {
             dead_letter_routing_key: None,
             expires_ms: None,
             auto_delete: false,
+            further: BTreeMap::new(),
         },
     );
     assert_eq!(
@@ -105,6 +107,7 @@ fn a_conflict_names_both_values() {
             dead_letter_routing_key: None,
             expires_ms: None,
             auto_delete: false,
+            further: BTreeMap::new(),
         },
     );
     existing.settings.insert("heartbeat".into(), "30s".into());
@@ -134,8 +137,8 @@ fn the_rack_floor_is_neither_restored_nor_a_conflict() {
 fn a_backup_round_trips_and_a_newer_format_is_refused() {
     let text = serde_json::to_vec(&definitions()).unwrap();
     assert_eq!(parse(&text), Ok(definitions()));
-    let error = parse(br#"{"format": 15, "something": "else"}"#).unwrap_err();
-    assert!(error.contains("format 15") && error.contains("up to 14"), "{error}");
+    let error = parse(br#"{"format": 16, "something": "else"}"#).unwrap_err();
+    assert!(error.contains("format 16") && error.contains("up to 15"), "{error}");
     assert!(parse(b"[]").unwrap_err().contains("not a definitions backup"));
 }
 
@@ -431,6 +434,16 @@ fn format_14_keeps_the_earlier_values_of_updated_queues() {
     assert_eq!(earlier["orders"]["max-length"], serde_json::json!([5, 7]));
     let error = parse(text.replace("[5, 7]", "[5]").as_bytes()).unwrap_err();
     assert!(error.contains("[original, previous]"), "{error}");
+}
+
+#[test]
+fn format_15_keeps_further_options() {
+    let mut saved = parse(include_bytes!("../../fixtures/definitions-format-15.json")).unwrap();
+    let further = saved.queues["orders"].options().unwrap().further;
+    assert_eq!(further, [("consumer-timeout".to_owned(), "9000".to_owned())]);
+    saved.format = 14;
+    saved.raise_format();
+    assert_eq!(saved.format, 15);
 }
 
 #[test]

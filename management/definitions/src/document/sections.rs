@@ -104,7 +104,7 @@ pub(super) const SECTIONS: [Section; 10] = [
         kind: Kind::Queue,
         name_field: "name",
         scope: Scope::Topology,
-        fields: "vhost type durable auto_delete arguments bellwether_arguments",
+        fields: "vhost type durable auto_delete arguments bellwether_arguments bellwether_native",
         read: Reader::read_queue,
     },
     Section {

@@ -3,7 +3,7 @@
 use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::stats::QueueStats;
 use bellwether_client::{QueueName, QueueOptions};
-use bellwether_options::{QueueType, Settings};
+use bellwether_options::{Declaration, QueueType};
 use serde_json::Value;
 
 /// What decides which policies apply to a queue, and what they leave of its options.
@@ -42,10 +42,8 @@ impl<'a> DeclaredQueue<'a> {
         QueueType::of_queue(self.type_name == "stream", self.amqp.is_some(), self.type_name)
     }
 
-    pub(super) fn settings(self) -> Settings {
-        match self.amqp.and_then(|it| serde_json::from_str(&it.arguments).ok()) {
-            Some(arguments) => Settings::of_declaration(self.options, &arguments),
-            None => Settings::of_options(self.options),
-        }
+    pub(super) fn declaration(self) -> Declaration {
+        let arguments = self.amqp.and_then(|it| serde_json::from_str(&it.arguments).ok());
+        Declaration::new(self.kind(), self.options, arguments.as_ref())
     }
 }

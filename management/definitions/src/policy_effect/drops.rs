@@ -2,8 +2,9 @@
 
 use bellwether_client::Overflow;
 use bellwether_client::stats::QueueActivity;
-use bellwether_options::{PolicySettings, QueueType, Settings, cap, key, resolve};
+use bellwether_options::{PolicySettings, QueueType, Settings, key};
 use bellwether_protocol::stream::interval_ms;
+use bellwether_protocol::unroutable::Unroutable;
 
 use super::{DeclaredQueue, Rule, winner};
 
@@ -39,13 +40,12 @@ impl DropLimits {
     /// To preview a change of a declaration, pass the changed one with the same `rules`.
     #[must_use]
     pub fn of(queue: DeclaredQueue<'_>, rules: &[Rule]) -> DropLimits {
-        let (kind, declared) = (queue.kind(), queue.settings());
+        let (kind, declaration) = (queue.kind(), queue.declaration());
         let none = PolicySettings::default();
         let [policy, operator_policy] =
             [false, true].map(|of_operator| winner(rules, of_operator, |rule| rule.matches(queue)));
         let caps = operator_policy.map_or(&none, |it| &it.settings);
-        let mut settings = resolve(kind, &declared, policy.map_or(&none, |it| &it.settings));
-        cap(kind, &declared, caps, &mut settings);
+        let settings = declaration.in_effect(policy.map_or(&none, |it| &it.settings), caps);
 
         // A classic queue takes this one key from a policy that it skips.
         let is_skipped_at_most_once = |rule: &Rule| {
@@ -60,8 +60,7 @@ impl DropLimits {
         let route = |exchange: &str| DeadLetterRoute {
             exchange: exchange.to_owned(),
             routing_key: settings.text(key::DEAD_LETTER_KEY).map(str::to_owned),
-            waits_for_route: kind == QueueType::Native
-                || settings.text(key::DEAD_LETTER_STRATEGY) == Some("at-least-once"),
+            waits_for_route: declaration.unroutable(&settings, false) == Unroutable::Wait,
         };
         DropLimits {
             messages: if drops { limit(key::MAX_LENGTH) } else { UNLIMITED },

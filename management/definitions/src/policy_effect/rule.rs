@@ -5,10 +5,7 @@ use std::sync::Arc;
 
 use bellwether_client::admin::{ApplyTo, PolicyDetails};
 use bellwether_coordinator::users::Pattern;
-use bellwether_options::{
-    DEFAULT_EXPIRES_ARGUMENT, Ignored, PolicySettings, RETRY_KEYS, cap, integer, key,
-    overridden_keys, read_operator_definition, resolve,
-};
+use bellwether_options::{Ignored, PolicySettings, integer, key, read_operator_definition};
 use serde_json::Value;
 
 use super::{DeclaredQueue, winner};
@@ -113,23 +110,10 @@ impl Rule {
         if self.is_operators {
             return Vec::new();
         }
-        let (kind, mut declared) = (queue.kind(), queue.settings());
-        let arguments: Value =
-            queue.amqp.and_then(|it| it.arguments.parse().ok()).unwrap_or_default();
-        if arguments.get(DEFAULT_EXPIRES_ARGUMENT).is_some() {
-            declared.set(key::EXPIRES, Value::Null);
-        }
-        let mut effective = resolve(kind, &declared, &self.settings);
-        effective.disable_incomplete_deduplication(kind);
-        if let Some(operator_policy) = winner(rules, true, |rule| rule.matches(queue)) {
-            cap(kind, &declared, &operator_policy.settings, &mut effective);
-        }
-        if queue.options.limits.retries.is_some() {
-            for key in RETRY_KEYS {
-                effective.disable(key, "the queue was declared with retry delays");
-            }
-        }
-        let mut found = overridden_keys(queue.options, &declared, &self.settings, &effective);
+        let (declaration, none) = (queue.declaration(), PolicySettings::default());
+        let caps = winner(rules, true, |rule| rule.matches(queue)).map_or(&none, |it| &it.settings);
+        let effective = declaration.in_effect(&self.settings, caps);
+        let mut found = declaration.overridden_keys(&self.settings, &effective);
         let is_own = |one: &Ignored| self.settings.settings.has(&one.name);
         found.extend(effective.ignored.into_iter().filter(is_own));
         found

@@ -33,7 +33,8 @@ impl Loss {
 /// Whether a length limit becomes lower. On a quorum queue that refuses publishes, a policy's
 /// `overflow` can make it drop messages.
 fn lowers_a_length(update: &Update, before: DeclaredQueue<'_>, after: DeclaredQueue<'_>) -> bool {
-    let limit = |queue: DeclaredQueue<'_>, key| queue.settings().count(key).unwrap_or(u64::MAX);
+    let limit =
+        |queue: DeclaredQueue<'_>, key| queue.declaration().settings.count(key).unwrap_or(u64::MAX);
     let mut lengths = [key::MAX_LENGTH, key::MAX_BYTES].into_iter();
     lengths.any(|key| update.has(key) && limit(after, key) < limit(before, key))
 }

@@ -105,6 +105,10 @@ impl Presenter {
             let options = queue.effective.as_deref().and_then(|text| text.parse::<Value>().ok());
             out.fields(&options.unwrap_or_default());
         });
+        out.object("option_origins", |out| {
+            let origins = queue.origins.as_deref().and_then(|text| text.parse::<Value>().ok());
+            out.fields(&origins.unwrap_or_default());
+        });
         out.array("ignored", &queue.ignored, |one, out| {
             out.field("name", &one.name);
             out.field("reason", &one.reason);

@@ -37,7 +37,7 @@ export const OPERATOR_POLICY = {
   noun: "operator policy",
   route: "operator-policies",
   targets: QUEUE_TARGETS,
-  options: OPTIONS.filter(([key]) => !key.startsWith("dead-letter") && key !== "consumer-timeout"),
+  options: OPTIONS.filter(([key]) => !/^(dead-letter|delayed-retry|consumer)-/.test(key)),
   otherExample: "",
 };
 
@@ -68,7 +68,7 @@ export function openPolicy(kind, policy) {
         "apply-to": read(form, "apply-to"),
         priority: Number(read(form, "priority")),
         definition: {
-          ...readOptions(form, ""),
+          ...readOptions(form, "", policy?.definition),
           ...readDeduplication(form, ""),
           ...readPairs(read(form, "other")),
         },

@@ -2,7 +2,7 @@
 
 import { acceptsDeadLetterTarget } from "../components/dead-letters.js";
 import { confirmWarnings, openDialog } from "../components/dialog.js";
-import { fields, read, textField } from "../components/fields.js";
+import { read } from "../components/fields.js";
 import { name } from "../components/text.js";
 import { ApiError, api, attempt, get, send } from "../core/api.js";
 import { h } from "../core/dom.js";
@@ -11,19 +11,7 @@ import { OPTIONS, optionFields, readOptions } from "./queues.js";
 
 /** @import { Arguments, Queue } from "../types.js" */
 
-const UPDATABLE = OPTIONS.filter(([key]) => key !== "consumer-timeout");
 const WINDOW_KEYS = ["cache-ttl", "cache-size"];
-
-/**
- * Each field of the retry delays, with its label and its default.
- * @type {[string, string, string][]}
- */
-const RETRY_FIELDS = [
-  ["first_ms", "First retry delay (ms)", "No delay"],
-  ["most_ms", "Longest retry delay (ms)", "600000"],
-  ["factor_percent", "Backoff factor (%)", "200"],
-  ["jitter_percent", "Jitter (%)", "10"],
-];
 
 /** @param {Queue} queue */
 export function canUpdate(queue) {
@@ -67,19 +55,8 @@ export async function openUpdate(queue) {
  * @param {Arguments} current
  */
 function updateFields(queue, current) {
-  const retries = retriesOf(current);
   return [
-    optionFields(current, UPDATABLE),
-    fields(
-      RETRY_FIELDS.map(([key, label, placeholder]) =>
-        textField(label, key, {
-          type: "number",
-          min: 0,
-          placeholder,
-          current: String(retries[key] ?? ""),
-        }),
-      ),
-    ),
+    optionFields(current),
     queue.arguments["x-message-deduplication"] === true && cacheFields(false, current),
     h(
       "p.hint",
@@ -89,11 +66,6 @@ function updateFields(queue, current) {
   ];
 }
 
-/** @param {Arguments} current */
-function retriesOf(current) {
-  return /** @type {Record<string, number>} */ (current.retries ?? {});
-}
-
 /**
  * Only what the user has edited, so that somebody else's update of another option stays.
  * @param {FormData} form
@@ -101,7 +73,7 @@ function retriesOf(current) {
  */
 function changedOptions(form, current) {
   /** @type {Record<string, unknown>} */
-  const entered = readOptions(form, "");
+  const entered = readOptions(form, "", current);
   // The default exchange without a routing key looks like an empty field.
   if (current["dead-letter-exchange"] === "" && !("dead-letter-routing-key" in current))
     entered["dead-letter-exchange"] ??= "";
@@ -109,20 +81,12 @@ function changedOptions(form, current) {
   for (const key of windowKeys) if (read(form, key) !== "") entered[key] = Number(read(form, key));
   /** @type {Record<string, unknown>} */
   const changed = {};
-  for (const key of [...UPDATABLE.map(([one]) => one), ...windowKeys]) {
+  for (const key of [...OPTIONS.map(([one]) => one), ...windowKeys]) {
     const isKeptEmpty = current[key] === "" && key === "dead-letter-routing-key";
     if (entered[key] === undefined && isKeptEmpty) continue;
     if (entered[key] !== current[key]) changed[key] = entered[key] ?? null;
   }
-  const retries = retriesOf(current);
-  const edited = RETRY_FIELDS.map(([key]) => key).filter(
-    (key) => read(form, key) !== "" && Number(read(form, key)) !== retries[key],
-  );
-  // A default maximum would follow a shorter first delay, although the form shows the old one.
-  const isShorter = Number(read(form, "first_ms")) < Number(retries.first_ms);
-  if (isShorter && read(form, "most_ms") !== "") edited.push("most_ms");
-  if (read(form, "first_ms") === "" && "retries" in current) changed.retries = null;
-  else if (edited.length > 0)
-    changed.retries = Object.fromEntries(edited.map((key) => [key, Number(read(form, key))]));
+  // Without a first delay, the other retry options go too.
+  if (changed["delayed-retry-min"] === null) changed.retries = null;
   return changed;
 }

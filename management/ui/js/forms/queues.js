@@ -42,7 +42,29 @@ export const OPTIONS = [
   ["delivery-limit", "Delivery limit", "number"],
   ["consumer-timeout", "Consumer timeout (ms)", "number"],
   ["expires", "Delete if unused for (ms)", "number"],
+  ["delayed-retry-min", "First retry delay (ms)", "number"],
+  ["delayed-retry-max", "Longest retry delay (ms)", "number"],
+  ["delayed-retry-type", "Delayed requeues", "text"],
+  ["delayed-retry-factor", "Backoff factor", "number"],
+  ["delayed-retry-jitter", "Jitter (0 to 1)", "number"],
 ];
+
+/** @type {Record<string, [string, string][]>} */
+const CHOICES = {
+  overflow: [
+    ["drop-head", "Drop the oldest"],
+    ["reject-publish", "Refuse new messages"],
+    ["reject-publish-dlx", "Refuse and dead-letter new messages"],
+  ],
+  "delayed-retry-type": [
+    ["all", "All"],
+    ["failed", "Failed messages"],
+    ["returned", "Returned messages"],
+    ["disabled", "None"],
+  ],
+};
+
+const FRACTIONAL = ["delayed-retry-factor", "delayed-retry-jitter"];
 
 /**
  * A delivery limit of -1 means none.
@@ -60,16 +82,10 @@ export function optionFields(values = {}, options = OPTIONS) {
   return fields(
     options.map(([key, label, type]) => {
       const current = String(values[key] ?? "");
-      if (key !== "overflow")
-        return textField(label, key, { type, min: type === "number" && lowest(key), current });
-      /** @type {[string, string][]} */
-      const choices = [
-        ["", "Default"],
-        ["drop-head", "Drop the oldest"],
-        ["reject-publish", "Refuse new messages"],
-        ["reject-publish-dlx", "Refuse and dead-letter new messages"],
-      ];
-      return selectField(label, key, choices, current);
+      const choices = CHOICES[key];
+      if (choices) return selectField(label, key, [["", "Default"], ...choices], current);
+      const step = FRACTIONAL.includes(key) && "any";
+      return textField(label, key, { type, min: type === "number" && lowest(key), step, current });
     }),
   );
 }
@@ -77,20 +93,25 @@ export function optionFields(values = {}, options = OPTIONS) {
 /**
  * @param {FormData} form
  * @param {string} prefix
+ * @param {Arguments} [current] The values that the form began with.
  * @returns {Arguments}
  */
-export function readOptions(form, prefix) {
+export function readOptions(form, prefix, current = {}) {
   // A routing key without an exchange addresses a queue through the default exchange.
   const isSet = (/** @type {string} */ key) =>
     read(form, key) !== "" ||
     (key === "dead-letter-exchange" && read(form, "dead-letter-routing-key") !== "");
   const set = OPTIONS.filter(([key]) => isSet(key));
-  return Object.fromEntries(
+  const options = Object.fromEntries(
     set.map(([key, , type]) => [
       prefix + key,
       type === "number" ? Number(read(form, key)) : read(form, key),
     ]),
   );
+  // A first delay alone has no effect, so a new one gets the CLI's backoff.
+  const isNewDelay = isSet("delayed-retry-min") && !("delayed-retry-min" in current);
+  if (isNewDelay && !isSet("delayed-retry-type")) options[`${prefix}delayed-retry-factor`] ??= 2;
+  return options;
 }
 
 export function openNewQueue() {

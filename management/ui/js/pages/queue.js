@@ -273,10 +273,7 @@ function settings(queue) {
           )
         : muted("None"),
     ],
-    [
-      "In effect",
-      Object.keys(effective_options).length > 0 ? pairs(effective_options) : muted("Defaults"),
-    ],
+    ["In effect", Object.keys(effective_options).length > 0 ? inEffect(queue) : muted("Defaults")],
     [
       "Ignored",
       ignored.length > 0
@@ -284,6 +281,20 @@ function settings(queue) {
         : muted("Nothing"),
     ],
   ]);
+}
+
+/**
+ * The options in effect, by their origin.
+ * @param {Queue} queue
+ */
+function inEffect({ effective_options = {}, option_origins = {} }) {
+  return ["declaration", "policy", "operator policy"].map((origin) => {
+    const options = Object.entries(effective_options).filter(
+      ([key]) => (option_origins[key] ?? "declaration") === origin,
+    );
+    const source = muted(`from the ${origin}`);
+    return options.length > 0 && chips(pairs(Object.fromEntries(options)), source);
+  });
 }
 
 /** @param {Queue} queue */

@@ -41,6 +41,9 @@ record! {
         queue_type: Option<String>,
         /// A JSON object with `[original, previous]` for each option that an update has changed.
         earlier_values: Option<String>,
+        /// A JSON object with `policy` or `operator policy` for each option in effect that is not
+        /// the declared one.
+        origins: Option<String>,
     }
 }
 

@@ -92,6 +92,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 schedules: false,
                 steps: false,
                 allowances: false,
+                further_options: false,
             }),
         ),
         (
@@ -109,6 +110,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 schedules: false,
                 steps: false,
                 allowances: false,
+                further_options: false,
             }),
         ),
         (
@@ -126,6 +128,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 schedules: true,
                 steps: false,
                 allowances: false,
+                further_options: false,
             }),
         ),
         (
@@ -143,6 +146,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 schedules: true,
                 steps: true,
                 allowances: false,
+                further_options: false,
             }),
         ),
         (
@@ -160,6 +164,25 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 schedules: true,
                 steps: true,
                 allowances: true,
+                further_options: false,
+            }),
+        ),
+        (
+            "WelcomeWithFurtherOptions",
+            BrokerFrame::Welcome(Welcome {
+                version: 1,
+                cluster: cluster(),
+                broker: BrokerId(1),
+                heartbeat_ms: 10_000,
+                frame_bytes_max: 16_842_752,
+                message_bytes_max: 16_777_216,
+                brokers: vec![address(1)],
+                proof: None,
+                keyed: true,
+                schedules: true,
+                steps: true,
+                allowances: true,
+                further_options: true,
             }),
         ),
         (
@@ -179,6 +202,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 schedules: false,
                 steps: false,
                 allowances: false,
+                further_options: false,
             }),
         ),
         (

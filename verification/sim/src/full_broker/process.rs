@@ -542,6 +542,7 @@ fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
         inherited_type: None,
         reads_deduplication: false,
         earlier_values: Default::default(),
+        further: Vec::new(),
         absent_stores: Vec::new(),
         paused: false,
         placement: None,

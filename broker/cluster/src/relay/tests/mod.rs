@@ -169,6 +169,7 @@ impl Fixture {
             schedules: false,
             steps: false,
             allowances: false,
+            further_options: false,
         };
         far.send(BrokerFrame::Welcome(welcome)).await;
         far

@@ -1,6 +1,6 @@
 //! The resolver against an independent table of RabbitMQ's rules, and the stored forms.
 
-use bellwether_protocol::client::{Policy, PolicyDetails, PolicyOptions, QueueLimits};
+use bellwether_protocol::client::{Policy, PolicyDetails, PolicyOptions, QueueLimits, RetryDelays};
 use bellwether_protocol::names::{PolicyName, VirtualHost};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
@@ -64,7 +64,17 @@ fn declare(options: &Map<String, Value>) -> Settings {
     let table =
         Table(options.iter().map(|(key, value)| (format!("x-{key}"), field(value))).collect());
     let stored = queue_options("q", &VirtualHost::default(), false, &table).unwrap();
-    Settings::of_declaration(&stored, &arguments_json(&table).unwrap())
+    Settings::of_declaration(&stored, Some(&arguments_json(&table).unwrap()))
+}
+
+fn declaration(kind: QueueType, settings: &Settings) -> Declaration {
+    let mut declaration = Declaration::new(kind, &Default::default(), None);
+    declaration.settings.clone_from(settings);
+    declaration
+}
+
+fn resolve(kind: QueueType, declared: &Settings, policy: &PolicySettings) -> Settings {
+    declaration(kind, declared).under_policy(policy)
 }
 
 fn size(value: &Value) -> i64 {
@@ -139,7 +149,8 @@ fn stored_declarations_and_policies_resolve_as_the_table_of_rules_says() {
         let has_default = kind == Quorum
             && expected.get("dead-letter-exchange").is_some()
             && expected.get("delivery-limit").is_none();
-        prop_assert_eq!(default_delivery_limit(kind, &effective), has_default.then_some(20));
+        let default = declaration(kind, &effective).default_delivery_limit(&effective);
+        prop_assert_eq!(default, has_default.then_some(20));
         Ok(())
     });
     checked.unwrap();
@@ -153,8 +164,8 @@ fn a_retry_factor_needs_only_the_first_delay() {
         resolve(Classic, &declared, &none)
     };
     let settings = in_effect(json!({"x-delayed-retry-min": 5, "x-delayed-retry-factor": "1.5"}));
-    assert_eq!(settings.text(key::RETRY_TYPE), Some("all"));
-    assert_eq!(settings.percent(key::RETRY_FACTOR), Some(150));
+    let expected = RetryDelays { first_ms: 5, factor_percent: 150, ..DEFAULT_RETRIES };
+    assert_eq!(settings.backoff(), Some(expected));
     for incomplete in [
         json!({"x-delayed-retry-factor": 2}),
         json!({"x-delayed-retry-min": 5, "x-delayed-retry-factor": 0.5}),

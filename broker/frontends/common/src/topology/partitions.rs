@@ -7,9 +7,7 @@
 use std::collections::BTreeSet;
 
 use bellwether_admission::Admission;
-use bellwether_cluster::metadata::{
-    Catalog, Declarations, Unless, is_same_deduplication, is_same_stream, refused_declaration,
-};
+use bellwether_cluster::metadata::{Catalog, Declarations, Unless, check_redeclared};
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::{Binding, ExchangeKind, QueueOptions, Request};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -315,12 +313,7 @@ impl PartitionedDeclaration {
     }
 
     fn check_same(&self, found: &QueueDefinition) -> Result<(), ErrorBody> {
-        if is_same_stream(found, &self.options, &self.declaration) == Some(true)
-            && is_same_deduplication(found, &self.declaration)
-        {
-            return Ok(());
-        }
-        Err(refused_declaration(found, &self.options, &self.declaration))
+        check_redeclared(found, &self.options, Some(&self.declaration))
     }
 }
 

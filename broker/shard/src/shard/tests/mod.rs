@@ -71,6 +71,7 @@ use bellwether_protocol::ids::{
 };
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_protocol::peer::{NoPosition, PeerFrame};
+use bellwether_protocol::unroutable::Unroutable;
 use bellwether_replication::{CasOutcome, Timing};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -381,6 +382,7 @@ impl World {
             inherited_type: None,
             reads_deduplication: false,
             earlier_values: Default::default(),
+            further: Vec::new(),
             absent_stores: Vec::new(),
             paused: false,
             placement: None,
@@ -388,9 +390,11 @@ impl World {
                 group_by: self
                     .has_argument("x-group-by")
                     .then_some(bellwether_protocol::groups::GroupBy::RoutingKey),
-                drops_unroutable: self.amqp.is_some()
-                    && !self.has_argument("x-dead-letter-strategy"),
-                keeps_failures: self.amqp.is_some() && !self.has_argument("x-dead-letter-strategy"),
+                unroutable: if self.amqp.is_none() || self.has_argument("x-dead-letter-strategy") {
+                    Unroutable::Wait
+                } else {
+                    Unroutable::KeepFailures
+                },
                 replication: self.replication,
                 ..Default::default()
             },

@@ -6,6 +6,7 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::kept::{KeptNote, with_notes};
 use bellwether_protocol::message::MessageBlock;
+use bellwether_protocol::unroutable::Unroutable;
 
 use super::options::WorkQueueRules;
 use crate::shard::context::ShardContext;
@@ -67,7 +68,7 @@ impl PublishRules for DelayQueueRules {
     ) -> Offset {
         log.add_origin(publish, &mut enqueue);
         let is_mandatory = publish.sender.as_ref().is_some_and(|sender| sender.is_mandatory);
-        if !is_mandatory || !log.definition().behavior.keeps_failures {
+        if !is_mandatory || log.definition().behavior.unroutable != Unroutable::KeepFailures {
             return WorkQueueRules.append(log, ctx, publish, enqueue);
         }
         while enqueue.messages.count() > NOTED_MESSAGES_MAX {

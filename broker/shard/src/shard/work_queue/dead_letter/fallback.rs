@@ -5,6 +5,7 @@ use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::RemovalReason;
 use bellwether_protocol::kept::KeptNote;
 use bellwether_protocol::message::Message;
+use bellwether_protocol::unroutable::Unroutable;
 use bellwether_queue::KeptCause;
 
 use crate::shard::dead_letter_port::DeadMessages;
@@ -47,11 +48,11 @@ impl Fallback {
         {
             return Fallback::Keep(KeptCause::Retry { key });
         }
-        if !behavior.drops_unroutable || !was_asked_for(definition, reason) {
+        if behavior.unroutable == Unroutable::Wait || !was_asked_for(definition, reason) {
             return Fallback::Wait;
         }
         match reason {
-            _ if !behavior.keeps_failures => Fallback::Drop,
+            _ if behavior.unroutable == Unroutable::Drop => Fallback::Drop,
             RemovalReason::Rejected => Fallback::Keep(KeptCause::Rejected),
             RemovalReason::Undeliverable => Fallback::Keep(KeptCause::DeliveryLimit),
             RemovalReason::Expired if behavior.is_delay_queue && has_note(KeptNote::Mandatory) => {

@@ -13,6 +13,7 @@ use bellwether_protocol::client::{HeldRun, Lifetime};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::QueueName;
+use bellwether_protocol::unroutable::Unroutable;
 
 use self::settling::handover_error;
 use super::attach::{AttachHandler, HeldAttaches};
@@ -70,7 +71,8 @@ impl Service for WorkQueue {
         let behavior = &log.definition().behavior;
         // A policy may have removed the exchange since the messages were kept.
         let has_exchange = log.definition().dead_letters.exchange.is_some();
-        if behavior.keeps_failures || behavior.deduplication.is_some() || !has_exchange {
+        let keeps_failures = behavior.unroutable == Unroutable::KeepFailures;
+        if keeps_failures || behavior.deduplication.is_some() || !has_exchange {
             log.machine_mut().presume_kept();
         }
         log.inherit_restored_dead_letters();
