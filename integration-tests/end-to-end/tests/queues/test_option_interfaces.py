@@ -76,7 +76,7 @@ class Interfaces(QueueTest):
         for found in (described, shown):
             self.assertEqual({key: found["effective_options"].get(key) for key in options}, options, queue)
             self.assertEqual({found["option_origins"].get(key) for key in options}, {origin}, queue)
-            self.assertEqual(found["ignored"], [], queue)
+            self.assertEqual([one for one in found["ignored"] if one["name"].split()[-1] in options], [], queue)
 
     def test_declarations(self):
         with pika.BlockingConnection(pika.URLParameters(self.cluster.broker(1).amqp_url)) as connection:

@@ -28,7 +28,7 @@ pub(super) type Kind = (Settlement, RequeueCause);
 
 #[derive(Debug, Default)]
 pub(super) struct Settles {
-    /// At most one group per kind of settlement, followed by those with annotations.
+    /// In their order. Between two groups with annotations, there is at most one group per kind.
     unsent: Vec<Group>,
     /// Sent on the latest attachment, by ascending number.
     sent: VecDeque<(u64, Group)>,
@@ -228,9 +228,10 @@ impl Settles {
             self.annotation_bytes += group.annotation_bytes();
             return self.unsent.push(group);
         }
-        let plain = self.unsent.partition_point(|group| group.annotations.is_none());
-        let Some(group) = self.unsent[..plain].iter_mut().find(|group| group.kind == kind) else {
-            return self.unsent.insert(plain, new_group());
+        // Dead letters arrive in the order of their rejects, with or without annotations.
+        let mut plain = self.unsent.iter_mut().rev().take_while(|it| it.annotations.is_none());
+        let Some(group) = plain.find(|group| group.kind == kind) else {
+            return self.unsent.push(new_group());
         };
         group.since = group.since.min(since);
         group.push(range);
@@ -251,5 +252,24 @@ impl Group {
 
     fn requeues(&self) -> bool {
         self.kind.0 == Settlement::Return
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::ids::Offset;
+
+    use super::*;
+
+    #[test]
+    fn a_reject_does_not_overtake_one_with_annotations() {
+        let (mut settles, reason) = (Settles::default(), Bytes::from_static(b"reason"));
+        for (at, annotations) in [(0, None), (1, Some(&reason)), (2, None), (3, None)] {
+            let range = OffsetRange::new(Offset(at), Offset(at + 1));
+            settles.add((Settlement::Reject, RequeueCause::Failed), range, annotations);
+        }
+        settles.send(Epoch(1), &mut Vec::new());
+        let sent = settles.offsets().map(|(_, range)| (range.first.0, range.count()));
+        assert_eq!(Vec::from_iter(sent), [(0, 1), (1, 1), (2, 2)]);
     }
 }
