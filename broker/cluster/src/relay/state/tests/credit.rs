@@ -88,11 +88,11 @@ fn an_unconfirmed_reject_keeps_its_annotations_at_the_next_leader() {
     fixture.accept(2, claimed);
     let change = Modification { rejects: true, annotations };
     let modify = Output::Modify {
-        number: 2,
+        number: 1,
         epoch: Epoch(2),
         cause: reject.1,
         ranges: ranges(&[(0, 1)]),
         change,
     };
-    assert_eq!(fixture.output(), [settle_frame(1, 2, Settlement::Reject, &[(1, 2)]), modify]);
+    assert_eq!(fixture.output(), [modify, settle_frame(2, 2, Settlement::Reject, &[(1, 2)])]);
 }
