@@ -2,13 +2,14 @@
 //! priorities, retry delays and dead-lettering.
 
 use bellwether_client::{
-    DeadLetters, ExchangeName, Overflow, QueueLimits, RetryDelays, RoutingKey,
+    Client, DeadLetters, ExchangeName, Overflow, QueueLimits, QueueName, RetryDelays, RoutingKey,
 };
-use bellwether_options::{DEFAULT_RETRIES, Home, Object, Spec, key};
+use bellwether_options::{DEFAULT_RETRIES, Home, Object, RETRY_KEYS, Spec, key};
 use bellwether_protocol::message::PRIORITY_MAX;
 use clap::{Args, ValueEnum};
 use serde_json::Value;
 
+use super::table::print_warning;
 use crate::values::{ByteSize, DurationArg};
 
 /// See [`QueueLimits`] and [`DeadLetters`].
@@ -97,6 +98,25 @@ impl FurtherArgs {
         all.map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
+    /// Warns of the options that the queue ignores, among these and those that they work with.
+    pub async fn warn_of_ignored(&self, client: &Client, queue: &QueueName) {
+        let mut keys = Vec::from_iter(self.option.iter().map(|(key, _)| *key));
+        if keys.is_empty() {
+            return;
+        }
+        if keys.iter().any(|key| RETRY_KEYS.contains(key)) {
+            keys.extend(RETRY_KEYS);
+        }
+        match client.queue_detail(queue).await {
+            Ok(detail) => {
+                for one in detail.stats.ignored.iter().filter(|one| keys.contains(&&*one.name)) {
+                    print_warning(&format!("{} has no effect: {}", one.name, one.reason));
+                }
+            }
+            Err(error) => print_warning(&format!("the options in effect are unknown: {error}")),
+        }
+    }
+
     /// For a declaration or a policy, where an empty value sets nothing.
     pub fn set_values(&self) -> Object {
         self.values().into_iter().filter(|(_, value)| !value.is_null()).collect()
@@ -120,7 +140,7 @@ fn named_option(text: &str) -> Result<(&'static str, Value), String> {
         Some(Spec { key, home, names: [flag, _], .. })
             if *home != Home::Further && !flag.is_empty() =>
         {
-            Err(format!("use {flag} for {key}"))
+            Err(format!("{key} has the flag {flag}, in the commands that can set it"))
         }
         Some(Spec { key, home: Home::Field, .. }) => Err(format!("{key} cannot be set here")),
         Some(spec) if value.is_empty() => Ok((spec.key, Value::Null)),

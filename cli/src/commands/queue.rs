@@ -313,6 +313,7 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
     if let Some(warning) = &declared.warning {
         print_warning(warning);
     }
+    args.further.warn_of_ignored(client, name).await;
     if json {
         let mut value = summary_json(&declared.queue);
         value["created"] = json!(declared.created);

@@ -107,6 +107,7 @@ pub async fn run(client: &Client, args: &UpdateArgs, json: bool) -> Result<(), F
     if !args.dry_run {
         args.consent.require(&preview.loss)?;
         client.update_queue(&args.name, preview.update()).await?;
+        args.further.warn_of_ignored(client, &args.name).await;
     }
     if json {
         let mut answer = preview.to_json(args.dry_run);

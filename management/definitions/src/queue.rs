@@ -5,7 +5,7 @@ use bellwether_amqp::{arguments_json, queue_options};
 use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::{Client, DeclareError, QueueName, QueueOptions, QueueUpdate, VirtualHost};
 use bellwether_options::{
-    ARGUMENT_PREFIX, Compared, Kind, RETRIES, Scope, Settings, Spec, integer, is_further,
+    ARGUMENT_PREFIX, Compared, Kind, RETRIES, Scope, Settings, Spec, integer, is_further, key,
     parse_earlier_values, settle_further, value_text,
 };
 use serde_json::{Map, Value, json};
@@ -202,6 +202,9 @@ fn with_unstated_options(
     options: &QueueOptions,
 ) -> Map<String, Value> {
     let mut unstated = equivalent_arguments(options);
+    // Beside arguments that lack the exchange, even the default limit counts as a declared one.
+    let limit = Settings::of_declaration(options, Some(&declared)).count(key::DELIVERY_LIMIT);
+    unstated.extend(limit.map(|limit| ("x-delivery-limit".to_owned(), limit.into())));
     unstated.retain(|argument, _| !declared.contains_key(argument));
     if unstated.is_empty() {
         return declared;

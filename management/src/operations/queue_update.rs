@@ -1,11 +1,13 @@
 //! Updating a queue's options: what would change and what that would destroy, before it is done.
 
+use std::collections::BTreeSet;
+
 use bellwether_client::admin::AmqpDeclaration;
 use bellwether_client::stats::QueueStats;
 use bellwether_client::{Client, QueueUpdate};
 use bellwether_definitions::Invalid;
 use bellwether_definitions::policy_effect::{DeclaredQueue, Loss};
-use bellwether_options::{Update, key, updatable_values};
+use bellwether_options::{RETRIES, RETRY_KEYS, Update, key, updatable_values};
 use serde_json::{Map, Value, json};
 
 /// Options by key, in the form of an update.
@@ -49,8 +51,16 @@ impl UpdatePreview {
         let (mut options, mut arguments) = (queue.declared.clone(), arguments(queue));
         update.apply(&mut options, arguments.as_mut()).map_err(Invalid)?;
         let updated = updatable_values(&options, arguments.as_ref());
-        let changes = values.keys().map(|option| Change {
-            option: option.clone(),
+        let mut named = BTreeSet::from_iter(values.keys().map(String::as_str));
+        let has_other_delays = |all: &&Values| {
+            !all.contains_key(RETRIES) && RETRY_KEYS.iter().any(|key| all.contains_key(*key))
+        };
+        if named.contains(RETRIES) && [&current, &updated].iter().any(has_other_delays) {
+            named.remove(RETRIES);
+            named.extend(RETRY_KEYS);
+        }
+        let changes = named.into_iter().map(|option| Change {
+            option: option.to_owned(),
             from: value(&current, option),
             to: value(&updated, option),
         });

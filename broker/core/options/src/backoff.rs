@@ -59,6 +59,22 @@ impl Settings {
         self.set(key::RETRY_JITTER, ratio(delays.jitter_percent.into()));
     }
 
+    /// Applies the value of [`RETRIES`] in an update. A first delay replaces linear delays.
+    pub(super) fn merge_retries(&mut self, given: &Value) -> Result<(), String> {
+        let has_factor = self.has(key::RETRY_FACTOR);
+        let current = self.retry_delays().filter(|_| has_factor || given["first_ms"].is_null());
+        let merged = merged_retries(current, given)?;
+        let retry_type = self.values.get(key::RETRY_TYPE).cloned();
+        self.set_backoff(merged);
+        if current.is_some() && merged.is_some() {
+            self.set(key::RETRY_TYPE, retry_type);
+            if !has_factor && given["factor_percent"].is_null() {
+                self.set(key::RETRY_FACTOR, Value::Null);
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn enables_retries(&self) -> bool {
         self.text(key::RETRY_TYPE).map_or(self.has(key::RETRY_FACTOR), |it| it != "disabled")
     }
@@ -76,7 +92,7 @@ pub fn retries_json(delays: RetryDelays) -> Value {
 
 /// A field that `given` omits keeps its current value. A default maximum follows the first delay,
 /// so that a declaration with only that delay matches the result.
-pub(super) fn merged_retries(
+fn merged_retries(
     current: Option<RetryDelays>,
     given: &Value,
 ) -> Result<Option<RetryDelays>, String> {

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::update::{not_updatable, parse_object, updatable_keys};
 use super::{
-    BY_MESSAGE_ID, DEDUPLICATION_KEYS, Object, RETRIES, Settings, Update, is_further, key,
-    retries_json,
+    BY_MESSAGE_ID, DEDUPLICATION_KEYS, Object, RETRIES, RETRY_KEYS, Settings, Update, is_further,
+    key, retries_json,
 };
 
 /// What every redeclare compares.
@@ -79,6 +79,9 @@ impl Compared {
     #[must_use]
     pub fn differences(&self, asked: &Compared, scope: Scope, earlier: &Object) -> Vec<Difference> {
         let stated = updatable_keys().filter(|key| is_further(key) && asked.0.contains_key(*key));
+        // A backoff stands for all retry options.
+        let stated =
+            stated.filter(|key| !(RETRY_KEYS.contains(key) && self.0.contains_key(RETRIES)));
         let mut keys = Vec::from(LIMITS);
         if scope != Scope::Native {
             keys.splice(..0, [key::QUEUE_TYPE, key::GROUP_BY, key::MAX_AGE]);

@@ -222,7 +222,7 @@ options! {
     /// The longest retry delay in milliseconds.
     RETRY_MAX = "delayed-retry-max": option(DURATION, Quorum).lenient()
         .or("The first delay; 10 minutes with a factor").named("--retry-delay-max", "limits.retries");
-    /// Multiplies the delay at each retry. Without a factor, the delays grow linearly.
+    /// Multiplies the delay at each retry. Without a factor, delays need a type, and grow linearly.
     RETRY_FACTOR = "delayed-retry-factor": option(Kind::Number(1, 100), Quorum)
         .or("None; 2 with `--retry-delay`").named("--retry-factor", "limits.retries");
     /// The fraction by which a retry delay may vary.

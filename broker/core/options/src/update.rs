@@ -4,7 +4,6 @@
 use bellwether_protocol::client::{DeadLetters, QueueLimits, QueueOptions};
 use serde_json::Value;
 
-use super::backoff::merged_retries;
 use super::native::further_object;
 use super::{
     ARGUMENT_PREFIX, DEFAULT_EXPIRES_ARGUMENT, Object, RETRIES, RETRY_KEYS, SPECS, Settings, Spec,
@@ -83,7 +82,7 @@ impl Update {
     ) -> Result<(), String> {
         let mut settings = declared_settings(options, arguments.as_deref());
         if let Some(given) = &self.retries {
-            settings.set_backoff(merged_retries(settings.backoff(), given)?);
+            settings.merge_retries(given)?;
         }
         self.set_in(&mut settings);
         self.check_deduplication(&settings)?;
@@ -290,6 +289,14 @@ mod tests {
         assert!(options.further.is_empty());
         apply(&mut options, None, &json!({"delayed-retry-type": "failed"})).unwrap();
         assert_eq!((options.limits.retries, options.further.len()), (None, RETRY_KEYS.len()));
+        apply(&mut options, None, &json!({"retries": {"first_ms": 9}})).unwrap();
+        apply(&mut options, None, &json!({"delayed-retry-factor": null})).unwrap();
+        apply(&mut options, None, &json!({"retries": {"most_ms": 90}})).unwrap();
+        let linear = json!({
+            "delayed-retry-type": "failed", "delayed-retry-min": 9, "delayed-retry-max": 90,
+            "delayed-retry-jitter": 0.1,
+        });
+        assert_eq!(json!(updatable_values(&options, None)), linear);
         let (before, values) = (options.clone(), updatable_values(&options, None));
         apply(&mut options, None, &values.into()).unwrap();
         assert_eq!(options, before);

@@ -17,7 +17,8 @@ An option has one *key*, which names it in a [policy](../use/policies.md), in an
 HTTP declaration, its name is `x-` followed by the key.
 
 The Rust column names a field of `QueueOptions`. `--option KEY=VALUE` and
-`QueueOptions::with_option` set an option by its key.
+`QueueOptions::with_option` set an option by its key. A native queue cannot choose its
+`dead-letter-strategy` or `ignore-priorities`.
 
 | Key | Meaning | Default | Set by | CLI | Rust |
 |---|---|---|---|---|---|

@@ -63,6 +63,12 @@ impl Declarations {
         let edit = Edit { component: component.name(), name, change, revision: rand::random() };
         let path = &paths::parameters(host);
         let to_write = |present: Option<&Document>| edit.to_write(path, present);
+        if component == Component::OperatorPolicy {
+            let restage = |staged: &mut ParametersRecord| Ok(edit.apply(&mut staged.parameters));
+            return self
+                .change_operator_policy(at_start, &to_write, &restage, dry_run, deadline)
+                .await;
+        }
         self.change_host_document(at_start, path, &to_write, dry_run, deadline).await
     }
 }

@@ -214,6 +214,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_later_operator_policy_caps_a_staged_queue_until_it_is_deleted() {
+        let broker = TestBroker::new().await;
+        let mut staged = batch(50, 40);
+        staged.staged_for = Some(vec![queue("new")]);
+        put(&broker, &staged).await.unwrap();
+        broker.declare("new").await;
+        let value = r#"{"pattern": "new", "priority": 9, "definition": {"message-ttl": 5}}"#;
+        let cap =
+            Parameter::new(Component::OperatorPolicy, "later".parse().unwrap(), value.to_owned());
+        broker.declarations.put_limit_parameter(&host(), &cap, false).await.unwrap();
+        assert_eq!(limits(&broker, "new"), (None, Some(5)));
+        let delete = crate::ParameterChange::Delete { revision: None };
+        let key = (Component::OperatorPolicy, "later");
+        broker.declarations.change_parameter(&host(), key, delete, false).await.unwrap();
+        assert_eq!(limits(&broker, "new"), (None, Some(TTL_MS + 50)));
+    }
+
+    #[tokio::test]
     async fn a_staged_queue_has_its_coming_ttl_and_no_length_limit_until_the_batch_is_set() {
         let broker = TestBroker::new().await;
         broker.declare("old").await;

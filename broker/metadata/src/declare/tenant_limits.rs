@@ -15,7 +15,8 @@ use tokio::time::Instant;
 
 use super::Declarations;
 use super::exchanges::unreadable;
-use super::policies::{NextWrite, replace};
+use super::policies::{NextWrite, NextWrites, read, replace};
+use super::virtual_host_deletion::HostAtStart;
 use crate::cache::operator_policy::OperatorPolicy;
 use crate::cache::refresh::REQUEST_TIMEOUT;
 
@@ -44,7 +45,36 @@ impl Declarations {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let path = &paths::parameters(host);
         let to_write = |present: Option<&Document>| change.to_write(parameter, path, present);
-        self.change_host_document(at_start, path, &to_write, dry_run, deadline).await
+        if parameter.component != Component::OperatorPolicy {
+            return self.change_host_document(at_start, path, &to_write, dry_run, deadline).await;
+        }
+        let restage = |staged: &mut ParametersRecord| change.apply(parameter, staged);
+        self.change_operator_policy(at_start, &to_write, &restage, dry_run, deadline).await
+    }
+
+    /// Changes the parameters, and also the operator policies that an unfinished import has staged.
+    /// Its queues would otherwise ignore the change.
+    pub(super) async fn change_operator_policy(
+        &self,
+        at_start: HostAtStart<'_>,
+        to_write: &(dyn Fn(Option<&Document>) -> NextWrite + Sync),
+        restage: &(dyn Fn(&mut ParametersRecord) -> Result<Option<PutOutcome>, ErrorBody> + Sync),
+        dry_run: bool,
+        deadline: Instant,
+    ) -> Result<PutOutcome, ErrorBody> {
+        let paths = [paths::parameters(at_start.host), paths::policies(at_start.host)];
+        let to_writes = |present: &[Option<Document>]| -> NextWrites {
+            let (write, outcome) = to_write(present[0].as_ref())?.unzip();
+            let mut writes = Vec::from_iter(write);
+            let mut record = read(present[1].as_ref()).map_err(|error| unreadable(&error))?;
+            if let Some(staged) = &mut record.staged
+                && restage(&mut staged.parameters)?.is_some()
+            {
+                writes.push(replace(&paths[1], present[1].as_ref(), record.to_bytes()));
+            }
+            Ok((!writes.is_empty()).then(|| (writes, outcome.unwrap_or(PutOutcome::Updated))))
+        };
+        self.change_host_documents(at_start, &paths, &to_writes, dry_run, deadline).await
     }
 }
 

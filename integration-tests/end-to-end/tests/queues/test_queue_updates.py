@@ -51,6 +51,12 @@ class Updates(UpdateTest):
             described = json.loads(self.cluster.cli("queue", "describe", queue, "--json"))
             self.assertEqual((described["delivery_limit"], described["retries"]["first_ms"]), (30, 5000))
 
+    def test_commands_report_delays_that_they_remove_or_that_have_no_effect(self):
+        said = self.run_command("queue declare linear --option delayed-retry-min=1000")
+        self.assertIn("delayed-retry-min has no effect", said)
+        self.assertNotIn("no effect", self.run_command("queue update linear --option delayed-retry-type=all"))
+        self.assertIn("delayed-retry-min: 1000 -> none", self.run_command("queue update linear --unset retry-delay"))
+
     def test_a_redeclare_may_state_a_retry_delay_that_was_shortened(self):
         self.run_command("queue declare shortened --retry-delay 1h")
         printed = self.cluster.cli("queue", "update", "shortened", "--retry-delay", "30s")
