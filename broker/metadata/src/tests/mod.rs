@@ -127,8 +127,8 @@ async fn redeclare_reports_which_options_differ_and_how() {
     let error = world.declarations.declare_queue(&host, &name, other).await.unwrap_err();
     assert_eq!((error.code, error.outcome), (ErrorCode::OptionsDiffer, Outcome::NotDone));
     assert!(error.message.contains("replicas is 1, not 3"), "{}", error.message);
-    assert!(error.message.contains("min_isr is 1, not 2"), "{}", error.message);
-    assert!(error.message.contains("class is standard, not bulk"), "{}", error.message);
+    assert!(error.message.contains("min-isr is 1, not 2"), "{}", error.message);
+    assert!(error.message.contains(r#"class is "standard", not "bulk""#), "{}", error.message);
 }
 
 #[tokio::test]
