@@ -26,6 +26,10 @@ pub(super) const TTL_BATCH_SPAN_MAX: Duration = Duration::from_millis(10);
 /// first one's.
 const DEADLINE_SPAN_MAX: Duration = Duration::from_millis(20);
 
+/// How long after its deadline a refused message waits for the answer to its last resend. Otherwise
+/// a full queue's refusal would become "unknown" whenever the deadline fell on a resend.
+pub(super) const LAST_ANSWER_WAIT: Duration = Duration::from_secs(1);
+
 /// The maximum per-message overhead in a block, in bytes, for a message without properties.
 /// Properties add ten more.
 pub(super) const MESSAGE_OVERHEAD_BYTES: usize = 7;
@@ -53,6 +57,12 @@ pub(super) struct Batch {
 impl Batch {
     pub fn end(&self) -> u64 {
         self.first + u64::from(self.block.count())
+    }
+
+    pub fn has_expired(&self, now: Instant, timeout: Duration) -> bool {
+        now.checked_duration_since(self.last_began + timeout).is_some_and(|overdue| {
+            overdue >= LAST_ANSWER_WAIT || !self.slots.iter().any(Slot::is_resent_after_refusal)
+        })
     }
 
     /// The indexes of the messages that are in `range`.

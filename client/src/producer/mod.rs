@@ -127,7 +127,8 @@ impl ProducerBuilder {
     }
 
     /// Sets how long after the start of its [`send`](Producer::send) a message fails with the
-    /// outcome "not done" or "unknown". Default: the client's deadline.
+    /// outcome "not done" or "unknown". Default: the client's deadline. A refused message that is
+    /// being resent at that moment waits up to a second longer for the answer.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline.min(FOREVER);
         self

@@ -19,6 +19,8 @@ pub(super) struct Slot {
     pub in_flight: u8,
     /// An earlier attempt has an unknown outcome, so the message may be stored.
     pub in_doubt: bool,
+    /// An attempt has failed.
+    has_failed: bool,
     /// Attempts sent on this attachment whose route has not been reported.
     pub unreported: u8,
     /// The binding stamp of all attempts so far: [`ROUTE_UNREPORTED`] if none is known, or
@@ -52,6 +54,7 @@ impl Slot {
             receipt: true,
             in_flight: 0,
             in_doubt: false,
+            has_failed: false,
             unreported: 0,
             route: ROUTE_UNREPORTED,
             expected: ROUTE_UNREPORTED,
@@ -92,6 +95,7 @@ impl Slot {
     pub fn attempt_failed(&mut self, doubt: bool) {
         self.in_flight -= 1;
         self.in_doubt |= doubt;
+        self.has_failed = true;
         // An attempt that failed before routing gets no route report.
         self.unreported = self.unreported.min(self.in_flight);
     }
@@ -102,6 +106,11 @@ impl Slot {
         self.in_flight = 0;
         self.route = self.assumed_route();
         self.unreported = 0;
+    }
+
+    /// Whether all answered attempts were refused, and only a resend leaves the outcome open.
+    pub fn is_resent_after_refusal(&self) -> bool {
+        !self.resolved && self.has_failed && !self.in_doubt && self.in_flight > 0
     }
 
     /// Whether any attempt may be stored. This decides between "not done" and "unknown".

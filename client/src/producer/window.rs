@@ -354,7 +354,8 @@ impl Window {
         }
     }
 
-    /// Fails the batches whose last `send` began `timeout` or longer ago. Returns the next deadline.
+    /// Fails the batches whose last `send` began `timeout` or longer ago. Returns the next deadline,
+    /// which has passed if a batch waits for a last answer.
     pub(crate) fn expire(
         &mut self,
         now: Instant,
@@ -366,7 +367,7 @@ impl Window {
             self.seal();
         }
         // A message that waited for capacity has an earlier deadline than those before it.
-        let expired = self.batches.iter().filter(|batch| batch.last_began + timeout <= now);
+        let expired = self.batches.iter().filter(|batch| batch.has_expired(now, timeout));
         let range_of =
             |batch: &Batch| SeqRange { first: Seq(batch.first), last: Seq(batch.end() - 1) };
         for range in expired.map(range_of).collect::<Vec<_>>() {

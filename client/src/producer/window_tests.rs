@@ -12,6 +12,7 @@ use proptest::prelude::*;
 
 use super::{Address, Credit, PublishOutcome, SendCall, Sender, Window, WindowLimits};
 use crate::error::PublishError;
+use crate::producer::batch::LAST_ANSWER_WAIT;
 use crate::producer::reserve::STALL_TIME;
 use crate::producer::slot::ROUTE_MIXED;
 
@@ -138,6 +139,30 @@ fn only_messages_past_the_deadline_expire() {
         Poll::Ready(Err(PublishError::Unavailable { last, .. })) if last == "nobody leads"
     ));
     assert!(outcome(&mut window, 2).is_pending());
+}
+
+#[test]
+fn a_refused_message_awaits_the_answer_to_a_resend_at_its_deadline() {
+    for (is_answered, expected) in [(true, Outcome::NotDone), (false, Outcome::Unknown)] {
+        let mut window = window(10);
+        push(&mut window, "late");
+        window.next_chunk(UNLIMITED).unwrap();
+        window.attempts_failed(range(1, 1), false);
+        window.rewind();
+        window.next_chunk(UNLIMITED).unwrap();
+
+        let mut now = at_start().began + DEADLINE;
+        window.expire(now, DEADLINE, "the queue is full", &mut Vec::new());
+        assert!(outcome(&mut window, 1).is_pending());
+        if is_answered {
+            window.attempts_failed(range(1, 1), false);
+        } else {
+            now += LAST_ANSWER_WAIT;
+        }
+        window.expire(now, DEADLINE, "the queue is full", &mut Vec::new());
+        let failed = outcome(&mut window, 1).map(|it| it.unwrap_err().outcome());
+        assert_eq!(failed, Poll::Ready(expected));
+    }
 }
 
 /// Time spent waiting for a connection must count toward a message's TTL.

@@ -30,6 +30,7 @@ impl ProducerCore {
 
     /// Resends all unresolved messages on the attachment that refused some of them.
     pub(in crate::producer) fn resend(self: &Arc<Self>) {
+        self.expire(Instant::now());
         let line = {
             let mut state = self.state.lock();
             let State { window, attachment, .. } = &mut *state;
