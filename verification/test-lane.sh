@@ -21,10 +21,20 @@ binary="$2"
 shift 2
 [[ " $* " != *" --list "* ]] || exec "$binary" "$@"
 
+# Prints the start of a test's panic as comments. The logs of its brokers may bury it in the output.
+reason() {
+    awk -v start="---- $1 stdout ----" '
+        /^---- .* stdout ----$/ { is_own = $0 == start }
+        /^(====|failures:)/ { is_own = 0 }
+        is_own && / panicked at / { has_panicked = 1 }
+        is_own && has_panicked && NF && shown++ < 20 { print "# " substr($0, 1, 400) }' "$output"
+}
+
 # record NAME ARGUMENT...
 record() {
     {
         echo "# $1"
+        reason "${1#*::}"
         printf 'cd %q\n' "$PWD"
         declare -p CARGO CARGO_MANIFEST_DIR CARGO_PKG_NAME LD_LIBRARY_PATH RUST_TEST_THREADS \
             BELLWETHER_BIN BELLWETHER_OLD_BIN 2>/dev/null || true
@@ -40,6 +50,7 @@ for argument in "$@"; do
 done
 
 output="$(mktemp "$TEST_RESULTS/output-XXXXXX")"
+trap 'rm "$output"' EXIT
 logs="$(mktemp --directory "$TEST_RESULTS/logs/$CARGO_PKG_NAME-XXXXXX")"
 status=0
 # The variable lets a stable test binary accept --report-time.
@@ -55,7 +66,6 @@ done
 mapfile -t failed < <(awk '/^test .* \.\.\. FAILED/ { print $2 }' "$output")
 has_ended=no
 grep --quiet '^test result: ' "$output" && has_ended=yes
-rm "$output"
 
 if [ "$status" -eq 0 ]; then
     rm -r "$logs"

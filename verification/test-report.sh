@@ -4,7 +4,8 @@
 #
 #   steps        a line for each step: wall time, CPU time and name
 #   times        a line for each test: seconds and name
-#   failed/*     a script for each failure, which repeats it; its first line is "# NAME"
+#   failed/*     a script for each failure, which repeats it; its first line is "# NAME",
+#                and the comments after it say why it failed
 #   logs/        the logs of the brokers of failed tests
 
 begin_report() {
@@ -97,7 +98,7 @@ end_report() {
     fi
     compgen -G "$TEST_RESULTS/failed/*" >/dev/null || exit "$status"
     printf '\n==> FAILED\n'
-    sed --separate --quiet '1s/^# /  /p' "$TEST_RESULTS"/failed/*
+    sed --separate --quiet '1s/^# /  /p; s/^# /      /p' "$TEST_RESULTS"/failed/*
     printf '\nThe logs of their brokers are in %s.\n' "$TEST_RESULTS/logs"
     echo "./test.sh --failed repeats these failures on the same binaries."
     exit 1

@@ -45,12 +45,13 @@ def name_to_repeat(test: unittest.TestCase) -> str:
     return test.id().split(" ")[0].removeprefix("unittest.loader._FailedTest.")
 
 
-def record(name: str, arguments: list[str]) -> None:
+def record(name: str, arguments: list[str], traceback: str = "") -> None:
     settings = [f"{key}={os.environ[key]}" for key in SETTINGS if key in os.environ]
     command = ["env", *settings, str(END_TO_END / "run.sh"), *arguments]
     descriptor, _ = tempfile.mkstemp(prefix=os.environ["TEST_STEP"] + "-", dir=RESULTS / "failed")
     with os.fdopen(descriptor, "w") as script:
-        script.write(f"# {name}\n{shlex.join(command)}\n")
+        script.writelines(f"# {line[:400]}\n" for line in [name, *traceback.splitlines()[-20:]])
+        script.write(f"{shlex.join(command)}\n")
 
 
 def main(arguments: list[str]) -> int:
@@ -64,9 +65,9 @@ def main(arguments: list[str]) -> int:
     except KeyboardInterrupt:
         record(f"{' '.join(arguments)} did not end in time", arguments)
         raise
-    failed = [test for test, _ in result.failures + result.errors] + result.unexpectedSuccesses
-    for name in sorted({name_to_repeat(test) for test in failed}):
-        record(name, [name])
+    failed = result.failures + result.errors + [(test, "") for test in result.unexpectedSuccesses]
+    for name, traceback in sorted({name_to_repeat(test): text for test, text in failed}.items()):
+        record(name, [name], traceback)
     if not failed:
         shutil.rmtree(logs)
     return 1 if failed else 0
