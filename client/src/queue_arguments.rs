@@ -1,7 +1,8 @@
 //! The queue options that travel as the arguments of an AMQP declaration: groups and deduplication.
 
 use bellwether_protocol::client::{
-    AmqpDeclaration, AmqpRequest, Deduplication, DryRun, QueueOptions, Request, Welcome,
+    AccountRequest, AmqpDeclaration, AmqpRequest, Deduplication, DryRun, PolicyDetails, Put,
+    QueueOptions, Request, Welcome,
 };
 use bellwether_protocol::deduplication::{DEDUPLICATING_TYPE, DeduplicateBy, KEY_HEADER};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -27,18 +28,23 @@ pub(crate) fn refuse_arguments(options: &QueueOptions, what: &str) -> Result<(),
     Err(CallError::Refused(ErrorBody::not_done(ErrorCode::InvalidOption, text)))
 }
 
-/// Refuses a declaration whose `further` options the broker would skip.
+/// Refuses a declaration or a native policy whose further options the broker would skip.
 pub(crate) fn refuse_further(request: &Request, welcome: &Welcome) -> Option<ErrorBody> {
-    let (Request::DeclareQueue { options, .. }
-    | Request::DeclareEphemeral { options, .. }
-    | Request::Amqp(AmqpRequest::DeclareQueue { options, .. })
-    | Request::DryRun(DryRun::DeclareQueue { options, .. })) = request
-    else {
-        return None;
+    let key = match request {
+        _ if welcome.further_options => return None,
+        Request::DeclareQueue { options, .. }
+        | Request::DeclareEphemeral { options, .. }
+        | Request::Amqp(AmqpRequest::DeclareQueue { options, .. })
+        | Request::DryRun(DryRun::DeclareQueue { options, .. }) => {
+            options.further.first()?.0.clone()
+        }
+        Request::Accounts(AccountRequest::Put { put, .. }) if let Put::Policy(policy) = &**put => {
+            let source: Value = policy.source.as_ref()?.parse().ok()?;
+            source[PolicyDetails::FURTHER_KEYS].as_object()?.keys().next()?.clone()
+        }
+        _ => return None,
     };
-    let (key, _) = options.further.first().filter(|_| !welcome.further_options)?;
-    let text =
-        format!("this broker cannot declare a queue with {key}; upgrade it, or use a policy");
+    let text = format!("this broker would ignore {key}; upgrade it, or set a policy over HTTP");
     Some(ErrorBody::not_done(ErrorCode::NotAllowed, text))
 }
 

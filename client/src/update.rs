@@ -51,13 +51,7 @@ impl QueueUpdate {
 
     /// The delays before a requeued message is redelivered.
     pub fn retries(self, delays: Option<RetryDelays>) -> Self {
-        let fields = |RetryDelays { first_ms, factor_percent, jitter_percent, most_ms }| {
-            json!({
-                "first_ms": first_ms, "factor_percent": factor_percent,
-                "jitter_percent": jitter_percent, "most_ms": most_ms,
-            })
-        };
-        self.with("retries", delays.map(fields))
+        self.with("retries", json!(delays))
     }
 
     /// Replaces both the dead-letter exchange and its routing key.

@@ -18,9 +18,7 @@ pub use history::{
     Cleared, ClearedBy, Committed, ELECTIONS_MAX, Election, LeaderHistory, LogPoint, Resignation,
     Trigger, UncleanElection, WHY_CHARS_MAX, truncate_reason,
 };
-pub use json::{
-    ClassJson, LimitsJson, OverflowJson, RecordError, arguments_from_json, arguments_to_json,
-};
+pub use json::{RecordError, arguments_from_json, arguments_to_json};
 pub use parameters::{
     LinkTerms, ParametersRecord, ShovelProgress, StoredParameter, has_masked_password,
 };

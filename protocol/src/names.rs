@@ -71,7 +71,8 @@ fn first_name_bytes(text: &str) -> &str {
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $what:literal, may_be_empty: $empty:literal) => {
         $(#[$doc])*
-        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Deserialize)]
+        #[serde(try_from = "String")]
         pub struct $name(Arc<str>);
 
         impl $name {
@@ -109,6 +110,12 @@ macro_rules! name {
             type Err = InvalidName;
             fn from_str(name: &str) -> Result<Self, InvalidName> {
                 Self::new(name)
+            }
+        }
+
+        impl serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(&self.0)
             }
         }
 

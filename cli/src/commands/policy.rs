@@ -8,7 +8,7 @@ use bellwether_definitions::pattern;
 use bellwether_definitions::policy::{definition, parse};
 use bellwether_management::operations::option_text::policy_options;
 use bellwether_management::operations::policy_preview::Rule;
-use bellwether_options::{further_keys, retries_json, set_further_keys};
+use bellwether_options::{further_keys, set_further_keys};
 use bellwether_protocol::stream::interval_text;
 use bellwether_shard::names::QueueKind;
 use clap::{Args, Subcommand};
@@ -298,7 +298,7 @@ fn policy_json(policy: &Policy) -> Value {
         "max_bytes": limits.max_bytes,
         "overflow": limits.overflow.name(),
         "max_priority": limits.max_priority,
-        "retries": limits.retries.map(retries_json),
+        "retries": limits.retries,
         "dead_letter_exchange": dead_letters.exchange.as_ref().map(ExchangeName::as_str),
         "dead_letter_routing_key": dead_letters.routing_key.as_ref().map(RoutingKey::as_str),
         "expires_ms": expires_ms,

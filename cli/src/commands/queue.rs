@@ -4,7 +4,6 @@ use bellwether_client::{
     Binding, Client, ExchangeName, GroupBy, Lifetime, QueueClass, QueueName, QueueOptions,
     QueueSummary, RoutingKey,
 };
-use bellwether_options::retries_json;
 use bellwether_options::value_text;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
@@ -350,7 +349,7 @@ pub fn summary_json(queue: &QueueSummary) -> Value {
         "max_bytes": queue.limits.max_bytes,
         "overflow": queue.limits.overflow.name(),
         "max_priority": queue.limits.max_priority,
-        "retries": queue.limits.retries.map(retries_json),
+        "retries": queue.limits.retries,
         "dead_letter_exchange": queue.dead_letters.exchange.as_ref().map(|name| name.as_str()),
         "dead_letter_routing_key": queue.dead_letters.routing_key.as_ref().map(|key| key.as_str()),
         "expires_ms": queue.lifetime.expires_ms,

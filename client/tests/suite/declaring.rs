@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use bellwether_client::admin::{PolicyDetails, PolicyOptions, Put};
 use bellwether_client::{
-    Client, DeclareError, Deduplication, GroupBy, Outcome, QueueLimits, QueueOptions, StreamOptions,
+    Client, DeclareError, Deduplication, GroupBy, Outcome, Policy, QueueLimits, QueueOptions,
+    StreamOptions,
 };
 use bellwether_protocol::client::{AmqpDeclaration, AmqpRequest, Request, Response};
 use bellwether_protocol::error::ErrorCode;
@@ -115,4 +117,23 @@ async fn requests_that_cannot_carry_groups_refuse_them() {
     ] {
         assert!(matches!(error, DeclareError::InvalidOption { .. }), "{error:?}");
     }
+}
+
+#[tokio::test]
+async fn options_that_the_broker_would_ignore_are_refused() {
+    let (client, _session) = connected().await;
+    let options = QueueOptions::default().with_option("consumer-timeout", 5);
+    let refusal = client.declare_with("orders", options).await.unwrap_err();
+    assert!(refusal.to_string().contains("would ignore consumer-timeout"), "{refusal}");
+
+    let (name, pattern) = ("slow".parse().unwrap(), ".*".to_owned());
+    let mut policy = PolicyDetails::from(Policy {
+        name,
+        pattern,
+        priority: 0,
+        options: PolicyOptions::default(),
+    });
+    policy.source = Some(json!({"further": {"consumer-timeout": 5}}).to_string());
+    let refusal = client.put(Put::Policy(policy)).await.unwrap_err();
+    assert!(refusal.to_string().contains("would ignore consumer-timeout"), "{refusal}");
 }

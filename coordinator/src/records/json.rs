@@ -6,7 +6,6 @@
 
 mod arguments;
 mod cluster;
-mod limits;
 mod policies;
 mod queue;
 mod state;
@@ -17,8 +16,6 @@ mod topology;
 mod virtual_host;
 
 pub use arguments::{arguments_from_json, arguments_to_json};
-pub use limits::{LimitsJson, OverflowJson};
-pub use queue::ClassJson;
 
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bytes::Bytes;

@@ -4,7 +4,6 @@ use bellwether_client::admin::{ApplyTo, PolicyDetails};
 use bellwether_client::{
     ExchangeName, Policy, PolicyName, PolicyOptions, QueueLimits, VirtualHost,
 };
-use bellwether_coordinator::records::LimitsJson;
 use bellwether_coordinator::users::Pattern;
 use bellwether_options::{
     DEDUPLICATION_KEYS, Kind, PolicySettings, READS_DEDUPLICATION, RETRY_KEYS, Settings, Spec,
@@ -82,12 +81,12 @@ pub fn keep_native(body: &mut Value, current: &PolicyDetails) {
 
 fn native_field(details: &PolicyDetails) -> Value {
     let max_priority = details.policy.options.limits.max_priority;
-    json!(details.apply_to.is_none().then_some(LimitsJson { max_priority, ..Default::default() }))
+    json!(details.apply_to.is_none().then_some(QueueLimits { max_priority, ..Default::default() }))
 }
 
 fn native_limits(field: &Value) -> Result<QueueLimits, Invalid> {
-    let limits = serde_json::from_value::<LimitsJson>(field.clone());
-    limits.map(Into::into).map_err(|error| Invalid(format!("{NATIVE:?} is invalid: {error}")))
+    serde_json::from_value(field.clone())
+        .map_err(|error| Invalid(format!("{NATIVE:?} is invalid: {error}")))
 }
 
 /// The native policy that was shown as `details`. `None` if it has been edited into something that
@@ -298,7 +297,7 @@ mod tests {
 
         let mut of_earlier_release = to_json(&native, &host);
         of_earlier_release["definition"] = json!({"delivery-limit": 3});
-        of_earlier_release[NATIVE] = json!({"retries": bellwether_options::retries_json(backoff)});
+        of_earlier_release[NATIVE] = json!({"retries": backoff});
         assert_eq!(parse("p", &of_earlier_release).unwrap().details, native);
     }
 

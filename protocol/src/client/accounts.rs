@@ -306,6 +306,11 @@ pub struct PolicyDetails {
     pub source: Option<String>,
 }
 
+impl PolicyDetails {
+    /// The field of a native policy's `source` with the keys that its options lack.
+    pub const FURTHER_KEYS: &str = "further";
+}
+
 impl From<Policy> for PolicyDetails {
     fn from(policy: Policy) -> PolicyDetails {
         PolicyDetails { policy, apply_to: None, source: None }

@@ -1,4 +1,6 @@
-//! The options with which a native client declares a queue.
+//! The options with which a native client declares a queue. Their serde form is a stored format.
+
+use serde::{Deserialize, Serialize};
 
 use super::{Deduplication, Lifetime};
 use crate::groups::GroupBy;
@@ -50,40 +52,49 @@ impl QueueOptions {
 
 /// Dead-letter routing for messages that are rejected, expire, exceed the delivery limit or are
 /// dropped on overflow.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DeadLetters {
     /// The dead-letter exchange. `None` discards the messages.
+    #[serde(rename = "dead_letter_exchange", skip_serializing_if = "Option::is_none")]
     pub exchange: Option<ExchangeName>,
     /// The routing key for dead letters. `None` keeps each message's original key.
+    #[serde(rename = "dead_letter_routing_key", skip_serializing_if = "Option::is_none")]
     pub routing_key: Option<RoutingKey>,
 }
 
 /// A queue's TTL, length, priority and redelivery options.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct QueueLimits {
     /// Message TTL in milliseconds; `None` means no expiry. A shorter per-message TTL takes
     /// precedence.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub message_ttl_ms: Option<u64>,
     /// Maximum requeues of a message; a poison message that exceeds it is removed. `None`, or 0 in
     /// a request, means unlimited. With a dead-letter exchange the default is 20, and only 0 means
     /// unlimited.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub delivery_limit: Option<u32>,
     /// Maximum number of ready messages; `None` means unlimited. Messages held by consumers do not
     /// count.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_length: Option<u64>,
     /// Maximum total bytes of ready messages, headers and bodies; `None` means unlimited.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<u64>,
     /// What happens when a length or size limit is exceeded.
+    #[serde(default, skip_serializing_if = "Overflow::is_default")]
     pub overflow: Overflow,
     /// The highest priority level, 1 to [`crate::message::PRIORITY_MAX`]; higher message priorities
     /// are capped to it. `None` means FIFO delivery.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_priority: Option<u8>,
     /// Backoff before a requeued message is redelivered; `None` redelivers immediately.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub retries: Option<RetryDelays>,
 }
 
 /// Exponential backoff for redelivering requeued messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RetryDelays {
     /// Delay after the first requeue, in milliseconds. Must be above 0.
     pub first_ms: u64,
@@ -106,7 +117,8 @@ impl std::fmt::Display for RetryDelays {
 }
 
 /// What a queue does at its length or size limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Overflow {
     /// Accept new messages and drop the oldest ready ones.
     #[default]
@@ -133,6 +145,10 @@ impl Overflow {
     pub fn named(name: &str) -> Option<Overflow> {
         Overflow::EVERY.into_iter().find(|overflow| overflow.name() == name)
     }
+
+    fn is_default(&self) -> bool {
+        *self == Overflow::default()
+    }
 }
 
 impl std::fmt::Display for Overflow {
@@ -143,7 +159,10 @@ impl std::fmt::Display for Overflow {
 
 /// A queue's precedence when its leader's disk fills: publishes to lower classes are rejected
 /// first. Settles and deletes are always accepted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
+)]
+#[serde(rename_all = "kebab-case")]
 pub enum QueueClass {
     /// Rejected below `disk-free-warn`, where producer throttling starts.
     Bulk,

@@ -80,16 +80,6 @@ impl Settings {
     }
 }
 
-/// The value of [`RETRIES`] for these delays.
-#[must_use]
-pub fn retries_json(delays: RetryDelays) -> Value {
-    let RetryDelays { first_ms, factor_percent, jitter_percent, most_ms } = delays;
-    json!({
-        "first_ms": first_ms, "factor_percent": factor_percent,
-        "jitter_percent": jitter_percent, "most_ms": most_ms,
-    })
-}
-
 /// A field that `given` omits keeps its current value. A default maximum follows the first delay,
 /// so that a declaration with only that delay matches the result.
 fn merged_retries(
@@ -109,26 +99,16 @@ fn merged_retries(
         delays.most_ms = DEFAULT_RETRIES.most_ms;
     }
     for (name, value) in fields {
-        match name.as_str() {
-            "first_ms" => delays.first_ms = retry_field(name, value)?,
-            "factor_percent" => delays.factor_percent = retry_field(name, value)?,
-            "jitter_percent" => delays.jitter_percent = retry_field(name, value)?,
-            "most_ms" => delays.most_ms = retry_field(name, value)?,
-            _ => {
-                return Err(format!(
-                    "retries has no field {name:?}; use first_ms, factor_percent, jitter_percent \
-                     or most_ms"
-                ));
-            }
-        }
+        let mut all = json!(delays);
+        let known = "first_ms, factor_percent, jitter_percent or most_ms";
+        *all.get_mut(name).ok_or(format!("retries has no field {name:?}; use {known}"))? =
+            value.clone();
+        delays = serde_json::from_value(all).map_err(|_| {
+            format!("retries.{name} is {value}; it must be an integer in its range")
+        })?;
     }
     if !fields.contains_key("most_ms") {
         delays.most_ms = delays.most_ms.max(delays.first_ms);
     }
     Ok(Some(delays))
-}
-
-fn retry_field<N: TryFrom<u64>>(name: &str, value: &Value) -> Result<N, String> {
-    let number = value.as_u64().and_then(|number| N::try_from(number).ok());
-    number.ok_or_else(|| format!("retries.{name} is {value}; it must be an integer in its range"))
 }

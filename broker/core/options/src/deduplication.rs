@@ -1,9 +1,8 @@
 //! The options of deduplication by key, under the names that RabbitMQ's plug-in and LavinMQ use.
 
 use bellwether_protocol::deduplication::{DeduplicateBy, Deduplication, KEY_HEADER};
-use serde_json::{Map, Value};
 
-use super::{BY_MESSAGE_ID, DEDUPLICATION_KEYS, QueueType, Settings, Spec, key};
+use super::{BY_MESSAGE_ID, DEDUPLICATION_KEYS, Object, QueueType, Settings, Spec, key};
 
 /// Whether an argument of this name is one of the [`DEDUPLICATION_KEYS`].
 #[must_use]
@@ -15,10 +14,10 @@ pub fn is_deduplication_argument(name: &str) -> bool {
 ///
 /// # Errors
 /// What is wrong with the first invalid one.
-pub fn deduplication_arguments(arguments: &Map<String, Value>) -> Result<Settings, String> {
-    let own = arguments.iter().filter(|(name, _)| is_deduplication_argument(name));
-    let settings =
-        Settings::of_arguments(&own.map(|(name, value)| (name.clone(), value.clone())).collect());
+pub fn deduplication_arguments(arguments: &Object) -> Result<Settings, String> {
+    let mut own = arguments.clone();
+    own.retain(|name, _| is_deduplication_argument(name));
+    let settings = Settings::of_arguments(&own);
     match settings.ignored.first() {
         Some(invalid) => Err(format!("invalid arg '{}': {}", invalid.name, invalid.reason)),
         None => Ok(settings),

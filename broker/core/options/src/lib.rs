@@ -10,20 +10,18 @@ mod deduplication;
 mod kind;
 mod native;
 mod operator;
-mod overridden;
 mod policy;
 mod redeclare;
 mod settings;
 mod spec;
 mod update;
 
-pub use backoff::{DEFAULT_RETRIES, RETRIES, retries_json};
-pub use declaration::{DEFAULT_EXPIRES_ARGUMENT, Declaration};
+pub use backoff::{DEFAULT_RETRIES, RETRIES};
+pub use declaration::{DEFAULT_EXPIRES_ARGUMENT, Declaration, OVERRIDDEN_PREFIX};
 pub use deduplication::{deduplication_arguments, is_deduplication_argument};
 pub use kind::{Kind, integer, value_text};
 pub use native::DEFAULT_DELIVERY_LIMIT;
 pub use operator::{read_limits, read_operator_definition};
-pub use overridden::OVERRIDDEN_PREFIX;
 pub use policy::{
     PolicySettings, READS_DEDUPLICATION, further_keys, set_further_keys, upstream_choice,
 };

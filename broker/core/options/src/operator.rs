@@ -4,39 +4,18 @@
 use bellwether_protocol::client::limit;
 use serde_json::{Map, Value};
 
-use super::{Spec, integer, key};
-
-/// The keys of an operator policy that have an effect.
-const KEYS: [&str; 6] = [
-    key::DELIVERY_LIMIT,
-    key::EXPIRES,
-    key::MAX_LENGTH,
-    key::MAX_BYTES,
-    key::MESSAGE_TTL,
-    key::OVERFLOW,
-];
-
-/// The other keys that RabbitMQ accepts in an operator policy.
-const KEYS_WITHOUT_EFFECT: [&str; 7] = [
-    "ha-mode",
-    "ha-params",
-    "ha-sync-mode",
-    "max-in-memory-bytes",
-    "max-in-memory-length",
-    "queue-version",
-    "target-group-size",
-];
+use super::{Kind, SPECS, Spec, integer};
 
 /// Checks and normalizes the definition of an operator policy.
 ///
 /// # Errors
 /// What is wrong with it.
 pub fn read_operator_definition(value: &Value) -> Result<Map<String, Value>, String> {
-    let known = KEYS.join(", ");
+    let caps = SPECS.iter().filter(|spec| spec.is_cap && !matches!(spec.kind, Kind::Ignored(_)));
+    let known = Vec::from_iter(caps.map(|spec| spec.key)).join(", ");
     let mut definition = Map::new();
     for (name, value) in entries(value).ok_or("the definition must be an object")? {
-        let is_allowed = KEYS.contains(&name) || KEYS_WITHOUT_EFFECT.contains(&name);
-        let Some(spec) = Spec::of_key(name).filter(|_| is_allowed) else {
+        let Some(spec) = Spec::of_key(name).filter(|spec| spec.is_cap) else {
             return Err(format!("an operator policy cannot set '{name:.80}'; use {known}"));
         };
         let value = spec.kind.read(value).map_err(|why| format!("{name} {why}"))?;

@@ -12,9 +12,6 @@ use super::{QueueType, RETRY_KEYS, Settings, Spec, UPSTREAM_KEYS, key};
 /// 0.1.4 imported such keys and ignored them, and an upgrade must not start to drop messages.
 pub const READS_DEDUPLICATION: &str = "reads_deduplication";
 
-/// The field of a native policy's source with the keys that its options lack.
-const FURTHER_KEYS: &str = "further";
-
 /// What a policy gives to queues. The default is no policy.
 #[derive(Clone, Debug, Default)]
 pub struct PolicySettings {
@@ -115,13 +112,14 @@ impl PolicySettings {
 #[must_use]
 pub fn further_keys(details: &PolicyDetails) -> Option<Map<String, Value>> {
     let source: Value = details.source.as_deref()?.parse().ok()?;
-    Some(untyped(source[FURTHER_KEYS].as_object()?))
+    Some(untyped(source[PolicyDetails::FURTHER_KEYS].as_object()?))
 }
 
 /// Gives a native policy those keys of `definition` that its options cannot state.
 pub fn set_further_keys(details: &mut PolicyDetails, definition: &Map<String, Value>) {
     let further = untyped(definition);
-    details.source = (!further.is_empty()).then(|| json!({ FURTHER_KEYS: further }).to_string());
+    let source = json!({ PolicyDetails::FURTHER_KEYS: further });
+    details.source = (!further.is_empty()).then(|| source.to_string());
 }
 
 fn untyped(definition: &Map<String, Value>) -> Map<String, Value> {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::update::{not_updatable, parse_object, updatable_keys};
 use super::{
     BY_MESSAGE_ID, DEDUPLICATION_KEYS, Object, RETRIES, RETRY_KEYS, Settings, Update, is_further,
-    key, retries_json,
+    key,
 };
 
 /// What every redeclare compares.
@@ -70,7 +70,7 @@ impl Compared {
         }
         if let Some(delays) = own.backoff() {
             all.set_backoff(None);
-            all.set(RETRIES, retries_json(delays));
+            all.set(RETRIES, json!(delays));
         }
         Compared(all.to_json())
     }

@@ -4,7 +4,6 @@ use bellwether_protocol::ids::POSITION_MAX;
 use bellwether_protocol::message::TTL_MS_MAX;
 use bellwether_protocol::stream::STREAM_TYPE;
 
-use self::Types::{All, Classic, Queues, Quorum, Stream};
 use crate::Kind;
 
 /// An option's name as a queue argument is this prefix followed by its key.
@@ -43,29 +42,13 @@ pub enum QueueType {
 }
 
 /// RabbitMQ's queue types that have an option.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Types {
-    All,
-    /// All but streams.
-    Queues,
-    Classic,
-    Quorum,
-    Stream,
-}
+type Types = &'static [QueueType];
 
-impl Types {
-    fn includes(self, kind: QueueType) -> bool {
-        matches!(
-            (self, kind),
-            (Types::All, _)
-                | (_, QueueType::Native)
-                | (Types::Queues, QueueType::Classic | QueueType::Quorum)
-                | (Types::Stream, QueueType::Stream)
-                | (Types::Classic, QueueType::Classic)
-                | (Types::Quorum, QueueType::Quorum)
-        )
-    }
-}
+const ALL: Types = &[QueueType::Classic, QueueType::Quorum, QueueType::Stream];
+const QUEUES: Types = &[QueueType::Classic, QueueType::Quorum];
+const CLASSIC: Types = &[QueueType::Classic];
+const QUORUM: Types = &[QueueType::Quorum];
+const STREAM: Types = &[QueueType::Stream];
 
 /// Which value applies if both the declaration and the policy set an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +90,8 @@ pub struct Spec {
     /// Whether an invalid argument fails the declaration. Otherwise it is shown as ignored.
     pub is_strict: bool,
     pub is_updatable: bool,
+    /// Whether an operator policy may have it.
+    pub is_cap: bool,
 }
 
 /// An option that every interface can set by its key, and that policies and updates can change.
@@ -123,6 +108,7 @@ const fn option(kind: Kind, types: Types) -> Spec {
         policy_types: Some(types),
         is_strict: true,
         is_updatable: true,
+        is_cap: false,
     }
 }
 
@@ -168,114 +154,114 @@ const ONE_FORMAT: &str = "all queues are stored on disk in one format";
 // covers. Only a queue's creation checks the deduplication options.
 options! {
     /// The [type](../use/queues.md#queue-types) of the queue.
-    QUEUE_TYPE = "queue-type": field(Kind::Choice(QUEUE_TYPES), All).declared_only()
+    QUEUE_TYPE = "queue-type": field(Kind::Choice(QUEUE_TYPES), ALL).declared_only()
         .or("The virtual host's; native from the CLI and Rust");
     /// The number of replicas, up to 7.
-    GROUP_SIZE = "quorum-initial-group-size": field(POSITIVE, Quorum).declared_only()
+    GROUP_SIZE = "quorum-initial-group-size": field(POSITIVE, QUORUM).declared_only()
         .or("3").named("--replicas", "replicas");
     /// Delivers to [one consumer at a time](../use/consumers.md#single-active-consumer).
-    SINGLE_ACTIVE_CONSUMER = "single-active-consumer": field(Kind::Flag, Queues).declared_only()
+    SINGLE_ACTIVE_CONSUMER = "single-active-consumer": field(Kind::Flag, QUEUES).declared_only()
         .named("--single-active-consumer", "single_active_consumer");
     /// What names a message's [group](../use/groups.md).
-    GROUP_BY = "group-by": argument(Kind::GroupBy, Queues).declared_only()
+    GROUP_BY = "group-by": argument(Kind::GroupBy, QUEUES).declared_only()
         .named("--group-by", "group_by");
     /// The highest [priority](../use/priorities.md).
-    MAX_PRIORITY = "max-priority": field(Kind::Count(0, 255), Classic).declared_only()
+    MAX_PRIORITY = "max-priority": field(Kind::Count(0, 255), CLASSIC).declared_only()
         .or("None; a quorum queue has priorities").named("--max-priority", "limits.max_priority");
     /// The milliseconds after which a message [expires](../use/ttl-and-limits.md).
-    MESSAGE_TTL = "message-ttl": field(Kind::Count(0, TTL_MS_MAX), Queues).rule(Rule::Smaller)
-        .named("--message-ttl", "limits.message_ttl_ms");
+    MESSAGE_TTL = "message-ttl": field(Kind::Count(0, TTL_MS_MAX), QUEUES).rule(Rule::Smaller)
+        .named("--message-ttl", "limits.message_ttl_ms").cap();
     /// The milliseconds without use after which the queue is deleted.
-    EXPIRES = "expires": field(DURATION, Queues).rule(Rule::Smaller)
-        .named("--expires", "lifetime.expires_ms");
+    EXPIRES = "expires": field(DURATION, QUEUES).rule(Rule::Smaller)
+        .named("--expires", "lifetime.expires_ms").cap();
     /// The most ready messages.
-    MAX_LENGTH = "max-length": field(LENGTH, Queues).rule(Rule::Smaller)
-        .named("--max-length", "limits.max_length");
+    MAX_LENGTH = "max-length": field(LENGTH, QUEUES).rule(Rule::Smaller)
+        .named("--max-length", "limits.max_length").cap();
     /// The most bytes of ready messages, or of a stream.
-    MAX_BYTES = "max-length-bytes": field(LENGTH, All).rule(Rule::PolicyOnStream)
-        .named("--max-bytes", "limits.max_bytes");
+    MAX_BYTES = "max-length-bytes": field(LENGTH, ALL).rule(Rule::PolicyOnStream)
+        .named("--max-bytes", "limits.max_bytes").cap();
     /// What a queue does at its [length limit](../use/ttl-and-limits.md#queue-length-limits).
-    OVERFLOW = "overflow": field(OVERFLOWS, Queues).rule(Rule::PolicyOnQuorum)
-        .or("`drop-head`").named("--overflow", "limits.overflow");
+    OVERFLOW = "overflow": field(OVERFLOWS, QUEUES).rule(Rule::PolicyOnQuorum)
+        .or("`drop-head`").named("--overflow", "limits.overflow").cap();
     /// The most [requeues](../use/retries.md) of a message. -1 is unlimited.
-    DELIVERY_LIMIT = "delivery-limit": field(Kind::Limit, Quorum).rule(Rule::Smaller)
+    DELIVERY_LIMIT = "delivery-limit": field(Kind::Limit, QUORUM).rule(Rule::Smaller)
         .or("None; 20 in a quorum or native queue with a dead-letter exchange")
-        .named("--delivery-limit", "limits.delivery_limit");
+        .named("--delivery-limit", "limits.delivery_limit").cap();
     /// The exchange for [dead letters](../use/dead-letters.md).
-    DEAD_LETTER_EXCHANGE = "dead-letter-exchange": field(Kind::Exchange, Queues)
+    DEAD_LETTER_EXCHANGE = "dead-letter-exchange": field(Kind::Exchange, QUEUES)
         .named("--dead-letter-exchange", "dead_letters.exchange");
     /// The routing key of dead letters.
-    DEAD_LETTER_KEY = "dead-letter-routing-key": field(Kind::RoutingKey, Queues)
+    DEAD_LETTER_KEY = "dead-letter-routing-key": field(Kind::RoutingKey, QUEUES)
         .or("The message's own").named("--dead-letter-routing-key", "dead_letters.routing_key");
     /// Whether a dead letter without a route is dropped or waits.
-    DEAD_LETTER_STRATEGY = "dead-letter-strategy": argument(STRATEGIES, Quorum)
+    DEAD_LETTER_STRATEGY = "dead-letter-strategy": argument(STRATEGIES, QUORUM)
         .or("Only failed jobs are kept; `at-least-once` in a native queue");
     /// The milliseconds for which a consumer may [hold a message](../use/consumers.md#consumer-timeout).
-    CONSUMER_TIMEOUT = "consumer-timeout": option(DURATION, All).rule(Rule::Smaller).lenient()
+    CONSUMER_TIMEOUT = "consumer-timeout": option(DURATION, ALL).rule(Rule::Smaller).lenient()
         .named("--consumer-timeout", "");
     /// Which requeues are [delayed](../use/retries.md#delayed-retries).
-    RETRY_TYPE = "delayed-retry-type": option(RETRY_TYPES, Quorum).lenient()
+    RETRY_TYPE = "delayed-retry-type": option(RETRY_TYPES, QUORUM).lenient()
         .or("`disabled`; every requeue with a factor");
     /// The first retry delay in milliseconds.
-    RETRY_MIN = "delayed-retry-min": option(DURATION, Quorum).lenient()
+    RETRY_MIN = "delayed-retry-min": option(DURATION, QUORUM).lenient()
         .named("--retry-delay", "limits.retries");
     /// The longest retry delay in milliseconds.
-    RETRY_MAX = "delayed-retry-max": option(DURATION, Quorum).lenient()
+    RETRY_MAX = "delayed-retry-max": option(DURATION, QUORUM).lenient()
         .or("The first delay; 10 minutes with a factor").named("--retry-delay-max", "limits.retries");
     /// Multiplies the delay at each retry. Without a factor, delays need a type, and grow linearly.
-    RETRY_FACTOR = "delayed-retry-factor": option(Kind::Number(1, 100), Quorum)
+    RETRY_FACTOR = "delayed-retry-factor": option(Kind::Number(1, 100), QUORUM)
         .or("None; 2 with `--retry-delay`").named("--retry-factor", "limits.retries");
     /// The fraction by which a retry delay may vary.
-    RETRY_JITTER = "delayed-retry-jitter": option(Kind::Number(0, 1), Quorum)
+    RETRY_JITTER = "delayed-retry-jitter": option(Kind::Number(0, 1), QUORUM)
         .or("0; 0.1 with a factor").named("--retry-jitter", "limits.retries");
     /// How long a [stream](../use/streams.md#retention) retains a message, such as `7D`.
-    MAX_AGE = "max-age": argument(Kind::Interval, Stream).rule(Rule::PolicyOnStream).lenient()
+    MAX_AGE = "max-age": argument(Kind::Interval, STREAM).rule(Rule::PolicyOnStream).lenient()
         .fixed().named("--max-age", "StreamOptions::max_age");
     /// Makes a quorum queue deliver in the order of arrival.
-    IGNORE_PRIORITIES = "ignore-priorities": argument(Kind::Flag, All).lenient().fixed();
+    IGNORE_PRIORITIES = "ignore-priorities": argument(Kind::Flag, ALL).lenient().fixed();
     /// Drops [duplicates](../use/deduplication.md).
-    DEDUPLICATION = "message-deduplication": argument(Kind::Flag, All).lenient().fixed()
+    DEDUPLICATION = "message-deduplication": argument(Kind::Flag, ALL).lenient().fixed()
         .named("--deduplicate-by", "deduplication");
     /// What identifies a duplicate.
-    DEDUPLICATE_BY = "deduplicate-by": argument(KEY_SOURCES, All).lenient().fixed()
+    DEDUPLICATE_BY = "deduplicate-by": argument(KEY_SOURCES, ALL).lenient().fixed()
         .or("`header`").named("--deduplicate-by", "deduplication");
     /// The header with a message's deduplication key.
-    DEDUPLICATION_HEADER = "deduplication-header": argument(Kind::HeaderName, All).lenient().fixed()
+    DEDUPLICATION_HEADER = "deduplication-header": argument(Kind::HeaderName, ALL).lenient().fixed()
         .or("`x-deduplication-header`").named("--deduplicate-by", "deduplication");
     /// The milliseconds for which a deduplication key is remembered.
-    CACHE_TTL = "cache-ttl": argument(DURATION, All).lenient()
+    CACHE_TTL = "cache-ttl": argument(DURATION, ALL).lenient()
         .or("Until its message leaves").named("--cache-ttl", "deduplication");
     /// The most deduplication keys whose messages have left.
-    CACHE_SIZE = "cache-size": argument(POSITIVE, All).lenient()
+    CACHE_SIZE = "cache-size": argument(POSITIVE, ALL).lenient()
         .named("--cache-size", "deduplication");
     /// The [upstream](../operate/links.md#federation) of a federated queue.
-    UPSTREAM = "federation-upstream": field(Kind::Upstreams, All).lenient().fixed();
+    UPSTREAM = "federation-upstream": field(Kind::Upstreams, ALL).lenient().fixed();
     /// A pattern for the names of its upstreams.
-    UPSTREAM_PATTERN = "federation-upstream-pattern": field(Kind::Upstreams, All).lenient().fixed();
+    UPSTREAM_PATTERN = "federation-upstream-pattern": field(Kind::Upstreams, ALL).lenient().fixed();
     /// The set of its upstreams.
-    UPSTREAM_SET = "federation-upstream-set": field(Kind::Upstreams, All).lenient().fixed();
+    UPSTREAM_SET = "federation-upstream-set": field(Kind::Upstreams, ALL).lenient().fixed();
     [
         ignored(
             "consumer-disconnected-timeout",
             "messages are requeued when the session of their consumer's broker expires",
-            All,
+            ALL,
         ),
-        ignored("ha-mode", REPLICATED, Classic),
-        ignored("ha-params", REPLICATED, Classic),
-        ignored("ha-promote-on-failure", REPLICATED, Classic),
-        ignored("ha-promote-on-shutdown", REPLICATED, Classic),
-        ignored("ha-sync-batch-size", REPLICATED, All),
-        ignored("ha-sync-mode", REPLICATED, Classic),
-        ignored("target-group-size", "a queue keeps its number of replicas", Quorum),
-        ignored("queue-leader-locator", BALANCED, All),
-        ignored("queue-master-locator", BALANCED, Classic),
-        ignored("queue-mode", ONE_FORMAT, Classic),
-        Spec { argument_types: Classic, ..ignored("queue-version", ONE_FORMAT, Queues) },
-        ignored("max-in-memory-bytes", ONE_FORMAT, Quorum),
-        ignored("max-in-memory-length", ONE_FORMAT, Quorum),
-        ignored("initial-cluster-size", "only the declaration of a stream sets its replicas", Stream),
-        ignored("stream-filter-size-bytes", "filters are exact", All),
-        ignored("stream-max-segment-size-bytes", "retention removes single batches", Stream),
+        ignored("ha-mode", REPLICATED, CLASSIC).cap(),
+        ignored("ha-params", REPLICATED, CLASSIC).cap(),
+        ignored("ha-promote-on-failure", REPLICATED, CLASSIC),
+        ignored("ha-promote-on-shutdown", REPLICATED, CLASSIC),
+        ignored("ha-sync-batch-size", REPLICATED, ALL),
+        ignored("ha-sync-mode", REPLICATED, CLASSIC).cap(),
+        ignored("target-group-size", "a queue keeps its number of replicas", QUORUM).cap(),
+        ignored("queue-leader-locator", BALANCED, ALL),
+        ignored("queue-master-locator", BALANCED, CLASSIC),
+        ignored("queue-mode", ONE_FORMAT, CLASSIC),
+        Spec { argument_types: CLASSIC, ..ignored("queue-version", ONE_FORMAT, QUEUES).cap() },
+        ignored("max-in-memory-bytes", ONE_FORMAT, QUORUM).cap(),
+        ignored("max-in-memory-length", ONE_FORMAT, QUORUM).cap(),
+        ignored("initial-cluster-size", "only the declaration of a stream sets its replicas", STREAM),
+        ignored("stream-filter-size-bytes", "filters are exact", ALL),
+        ignored("stream-max-segment-size-bytes", "retention removes single batches", STREAM),
     ]
 }
 
@@ -308,12 +294,12 @@ impl Spec {
     /// Whether RabbitMQ accepts it as an argument of such a queue.
     #[must_use]
     pub fn is_argument_of(&self, kind: QueueType) -> bool {
-        self.argument_types.includes(kind)
+        kind == QueueType::Native || self.argument_types.contains(&kind)
     }
 
     /// Whether RabbitMQ applies a policy with this key to such a queue.
     pub(super) fn is_policy_key_of(&self, kind: QueueType) -> bool {
-        self.policy_types.is_some_and(|types| types.includes(kind))
+        self.policy_types.is_some_and(|types| kind == QueueType::Native || types.contains(&kind))
     }
 
     /// Released versions accept any value, so a declaration may not fail on it.
@@ -323,6 +309,10 @@ impl Spec {
 
     const fn fixed(self) -> Spec {
         Spec { is_updatable: false, ..self }
+    }
+
+    const fn cap(self) -> Spec {
+        Spec { is_cap: true, ..self }
     }
 
     const fn declared_only(self) -> Spec {

@@ -1,13 +1,15 @@
 //! An update of a queue's declaration: new values for the options that can change in place. The
 //! broker and the preview both apply it with this code.
 
+use std::collections::BTreeMap;
+
 use bellwether_protocol::client::{DeadLetters, QueueLimits, QueueOptions};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::native::further_object;
 use super::{
     ARGUMENT_PREFIX, DEFAULT_EXPIRES_ARGUMENT, Object, RETRIES, RETRY_KEYS, SPECS, Settings, Spec,
-    is_further, key, retries_json, value_text,
+    is_further, key, value_text,
 };
 
 /// The longest JSON text of an update. One with the longest names takes about a quarter of it.
@@ -16,7 +18,7 @@ const TEXT_BYTES_MAX: usize = 16 * 1024;
 /// Valid new values by key. `null` removes an option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Update {
-    values: Vec<(&'static str, Value)>,
+    values: BTreeMap<&'static str, Value>,
     retries: Option<Value>,
 }
 
@@ -32,7 +34,7 @@ impl Update {
     /// # Errors
     /// What is wrong with the first invalid entry.
     pub fn read(entries: &Object) -> Result<Update, String> {
-        let mut values = Vec::new();
+        let mut values = BTreeMap::new();
         for (name, value) in entries.iter().filter(|(name, _)| *name != RETRIES) {
             let spec = Spec::of_key(name).filter(|spec| spec.is_updatable);
             let spec = spec.ok_or_else(|| not_updatable(name))?;
@@ -40,10 +42,9 @@ impl Update {
                 Value::Null => Value::Null,
                 value => spec.kind.read(value).map_err(|problem| format!("{name} {problem}"))?,
             };
-            values.push((spec.key, value));
+            values.insert(spec.key, value);
         }
-        let update = Update { values, retries: entries.get(RETRIES).cloned() };
-        match (update.get(key::DEAD_LETTER_EXCHANGE), update.get(key::DEAD_LETTER_KEY)) {
+        match (values.get(key::DEAD_LETTER_EXCHANGE), values.get(key::DEAD_LETTER_KEY)) {
             // The permission to send dead letters depends on both.
             (Some(_), None) | (None, Some(_)) => {
                 Err("dead-letter-exchange and dead-letter-routing-key change together; give both"
@@ -52,14 +53,14 @@ impl Update {
             (Some(Value::Null), Some(Value::String(_))) => {
                 Err("dead-letter-routing-key needs a dead-letter-exchange; set one".to_owned())
             }
-            _ => Ok(update),
+            _ => Ok(Update { values, retries: entries.get(RETRIES).cloned() }),
         }
     }
 
     /// Whether the update sets or removes the option, which is not [`RETRIES`].
     #[must_use]
     pub fn has(&self, key: &str) -> bool {
-        self.get(key).is_some()
+        self.values.contains_key(key)
     }
 
     /// The route of dead letters that the update sets, if any.
@@ -91,7 +92,7 @@ impl Update {
             None => native_limits(&settings)?,
         };
         let QueueLimits { max_priority, mut retries, .. } = options.limits;
-        let mut changed = Vec::from_iter(self.values.iter().map(|(key, _)| *key));
+        let mut changed = Vec::from_iter(self.values.keys().copied());
         if self.retries.is_some() || changed.iter().any(|key| RETRY_KEYS.contains(key)) {
             changed.extend(RETRY_KEYS);
             retries = settings.whole_backoff();
@@ -106,10 +107,6 @@ impl Update {
         options.dead_letters = settings.dead_letters();
         options.lifetime.expires_ms = settings.count(key::EXPIRES);
         Ok(())
-    }
-
-    fn get(&self, key: &str) -> Option<&Value> {
-        self.values.iter().find(|(name, _)| *name == key).map(|(_, value)| value)
     }
 
     fn set_in(&self, settings: &mut Settings) {
@@ -158,7 +155,7 @@ pub fn is_updatable_argument(name: &str) -> bool {
 pub fn updatable_values(options: &QueueOptions, arguments: Option<&Object>) -> Object {
     let mut settings = declared_settings(options, arguments);
     settings.values.retain(|key, _| updatable_keys().any(|updatable| updatable == *key));
-    settings.set(RETRIES, settings.backoff().map(retries_json));
+    settings.set(RETRIES, json!(settings.backoff()));
     settings.to_json()
 }
 
@@ -174,10 +171,8 @@ pub(super) fn parse_object(text: &str) -> Result<Object, String> {
 }
 
 pub(super) fn not_updatable(name: &str) -> String {
-    format!(
-        "{name:?} cannot be updated; these can: {}",
-        Vec::from_iter(updatable_keys()).join(", ")
-    )
+    let known = Vec::from_iter(updatable_keys()).join(", ");
+    format!("{name:?} cannot be updated; these can: {known}")
 }
 
 /// Sets or removes an option where no field holds it.

@@ -33,6 +33,7 @@ fn row(spec: &Spec) -> String {
     let ways = [
         Spec::of_argument(&format!("x-{key}")).map(|_| "declaration"),
         Spec::of_policy_key(key).map(|_| "policy"),
+        spec.is_cap.then_some("operator policy"),
         spec.is_updatable.then_some("update"),
     ];
     let ways = Vec::from_iter(ways.into_iter().flatten()).join(", ");

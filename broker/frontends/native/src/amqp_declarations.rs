@@ -29,10 +29,10 @@ pub(super) async fn execute(
     rights: &Rights,
     request: AmqpRequest,
 ) -> Result<Response, ErrorBody> {
-    let (name, same) = match request {
+    match request {
         AmqpRequest::ListDeclarations { after } => {
             let page = page(topology.catalog(), host, rights, after.as_ref());
-            return Ok(Response::AmqpDeclarations(page));
+            Ok(Response::AmqpDeclarations(page))
         }
         AmqpRequest::DeclareQueue { queue, mut options, declaration } => {
             let mut wanted = to_record(&declaration)?;
@@ -49,24 +49,24 @@ pub(super) async fn execute(
             if !created {
                 check_redeclared(&found, &options, Some(&wanted))?;
             }
-            return Ok(Response::Done);
+            Ok(Response::Done)
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
             let wanted = to_record(&declaration)?;
             let (found_options, found) =
                 topology.create_exchange(host, &exchange, &options, &wanted).await?;
-            (format!("exchange {exchange}"), found_options == options && found == Some(wanted))
+            if found_options == options && found == Some(wanted) {
+                return Ok(Response::Done);
+            }
+            let text =
+                format!("exchange {exchange} exists but was declared differently; delete it first");
+            Err(ErrorBody::not_done(ErrorCode::OptionsDiffer, text))
         }
         AmqpRequest::AttachImporter { .. } => {
             let text = "internal error: an importer must be attached by its connection";
-            return Err(ErrorBody::not_done(ErrorCode::Internal, text));
+            Err(ErrorBody::not_done(ErrorCode::Internal, text))
         }
-    };
-    if same {
-        return Ok(Response::Done);
     }
-    let text = format!("{name} exists but was declared differently; delete it first");
-    Err(ErrorBody::not_done(ErrorCode::OptionsDiffer, text))
 }
 
 /// The declarations that follow `after`: exchanges by name, then queues by name.

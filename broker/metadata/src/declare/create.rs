@@ -25,8 +25,8 @@ use super::placement::definition;
 use super::queues::{RACES_MAX, check_options, checked_native, create, raced, reject_reserved};
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
-use super::{Declarations, deduplication, delay_queues, groups, queue_limits, streams};
-use crate::cache::exchange_types::{has_delay_queue, is_delayed};
+use super::{Declarations, arguments, delay_queues, queue_limits, streams};
+use crate::cache::exchange_types::has_delay_queue;
 use crate::cache::quota_usage::ObjectKind;
 use crate::cache::refresh::REQUEST_TIMEOUT;
 use crate::cache::tree::Tree;
@@ -61,7 +61,7 @@ impl Declarations {
             let inherited = || self.catalog.tree().policies.queue_type(&wanted).to_owned();
             wanted.inherited_type = inherits.then(inherited);
         }
-        wanted.reads_deduplication = deduplication::has_arguments(wanted.amqp.as_ref());
+        wanted.reads_deduplication = arguments::names_deduplication(wanted.amqp.as_ref());
         let _turn = self.wait_for_siblings(&wanted).await?;
         let mut in_doubt = false;
         match self.find_or_create_queue(&wanted, &options, is_ephemeral, &mut in_doubt).await {
@@ -182,7 +182,7 @@ impl Declarations {
             if let Some(existing) = self.catalog.find_queue(host, name) {
                 return Ok((existing, false));
             }
-            deduplication::check_new_queue(wanted.amqp.as_ref())?;
+            arguments::check_new_queue(wanted.amqp.as_ref())?;
             streams::check_new_queue(wanted)?;
             // A virtual host has one topic log. It counts, but refusing it would lock out all MQTT
             // clients.
@@ -249,17 +249,17 @@ pub(super) fn checked_queue(
     settle_further(&mut options, amqp.map(|amqp| amqp.arguments.clone()).as_mut())
         .map_err(|text| ErrorBody::not_done(ErrorCode::InvalidOption, text))?;
     delay_queues::check_declaration(name, &options, amqp)?;
-    match (amqp, groups::group_by(amqp)) {
-        (None, _) => checked_native(options),
-        (Some(amqp), _) if streams::is_stream(Some(amqp)) => {
-            streams::check(&options, amqp).and_then(|()| checked_amqp(options))
-        }
-        (Some(_), None) if deduplication::declared(amqp).is_some() && !is_delayed(amqp) => {
-            queue_limits::with_native_options(checked_amqp(options)?)
-        }
-        (Some(_), None) => checked_amqp(options),
-        (Some(_), Some(group_by)) => groups::checked(checked_amqp(options)?, group_by),
+    let Some(amqp) = amqp else { return checked_native(options) };
+    if streams::is_stream(Some(amqp)) {
+        return streams::check(&options, amqp).and_then(|()| checked_amqp(options));
     }
+    let mut options = checked_amqp(options)?;
+    if arguments::groups_or_deduplicates(amqp) {
+        arguments::check_groups(&options, amqp)?;
+        queue_limits::check_retries(options.limits, false)?;
+        options.limits = queue_limits::stored(&options);
+    }
+    Ok(options)
 }
 
 /// Validates the options of an AMQP declaration. Limits above what this broker can represent are

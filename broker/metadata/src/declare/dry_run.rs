@@ -9,7 +9,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use uuid::Uuid;
 
-use super::{Declarations, bindings, deduplication, ephemeral, exchanges, policies};
+use super::{Declarations, arguments, bindings, ephemeral, exchanges, policies};
 
 impl Declarations {
     /// Checks the declaration of a new queue.
@@ -21,7 +21,7 @@ impl Declarations {
         amqp: Option<&AmqpDeclaration>,
     ) -> Result<(), ErrorBody> {
         let options = self.checked_new_queue(name, options, amqp)?;
-        deduplication::check_new_queue(amqp)?;
+        arguments::check_new_queue(amqp)?;
         if let Some(holder) =
             self.catalog.find_queue(host, name).filter(|queue| queue.owner.is_some())
         {

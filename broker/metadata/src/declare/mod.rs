@@ -2,6 +2,7 @@
 //! exchange, binding, policy or user, and the checks that they must pass. Operators' writes (drains
 //! and unclean elections) and the upkeep of tombstones are here too.
 
+mod arguments;
 mod auto_delete;
 mod bind_batch;
 mod bind_locks;
@@ -11,7 +12,6 @@ pub(super) mod bindings;
 mod blank_names;
 mod cas_batch;
 mod create;
-mod deduplication;
 mod deferred_create;
 mod deferred_delete;
 mod delay_queues;
@@ -22,7 +22,6 @@ mod empty_hosts;
 mod ephemeral;
 mod ephemeral_space;
 pub(super) mod exchanges;
-mod groups;
 mod old_passwords;
 pub(super) mod parameters;
 mod pause;

@@ -12,10 +12,8 @@ pub(super) fn has_default_delivery_limit(options: &QueueOptions) -> bool {
     options.limits.delivery_limit.is_none() && options.dead_letters.exchange.is_some()
 }
 
-/// Validates and completes the options that a native client has sent with AMQP arguments.
-pub(super) fn with_native_options(options: QueueOptions) -> Result<QueueOptions, ErrorBody> {
-    options.limits.retries.map_or(Ok(()), check_retries)?;
-    Ok(QueueOptions { limits: stored(&options), ..options })
+pub(super) fn invalid(text: impl Into<String>) -> ErrorBody {
+    ErrorBody::not_done(ErrorCode::InvalidOption, text.into())
 }
 
 /// The limits that a declaration stores. They include the default delivery limit.
@@ -27,61 +25,40 @@ pub(super) fn stored(options: &QueueOptions) -> QueueLimits {
 /// Validates the limits and dead-lettering options. Returns the normalized limits.
 pub fn checked(options: &QueueOptions) -> Result<QueueLimits, ErrorBody> {
     let limits = checked_limits(options.limits)?;
-    let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
-    if options.single_active_consumer && limits.retries.is_some() {
-        return invalid(
-            "a queue with a single active consumer delivers in order, and delayed retries would \
-             reorder messages; omit single_active_consumer or retries"
-                .to_owned(),
-        );
-    }
+    check_retries(limits, options.single_active_consumer)?;
     let DeadLetters { exchange, routing_key } = &options.dead_letters;
     match (exchange, routing_key) {
-        (None, Some(key)) => invalid(format!(
+        (None, Some(key)) => Err(invalid(format!(
             "dead_letter_routing_key is {key:?}, but there is no dead_letter_exchange; set one, or \
              omit the key"
-        )),
-        (Some(exchange), None) if exchange.is_default() => invalid(
+        ))),
+        (Some(exchange), None) if exchange.is_default() => Err(invalid(
             "dead_letter_exchange is the default exchange, which routes by queue name; set \
-             dead_letter_routing_key to the name of a queue"
-                .to_owned(),
-        ),
+             dead_letter_routing_key to the name of a queue",
+        )),
         (Some(_), _) => Ok(options.limits),
         (None, None) => Ok(limits),
     }
 }
 
 fn checked_limits(asked: QueueLimits) -> Result<QueueLimits, ErrorBody> {
-    let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
-    let QueueLimits {
-        message_ttl_ms, max_length, max_bytes, overflow, max_priority, retries, ..
-    } = asked;
-    if let Some(ttl) = message_ttl_ms.filter(|ttl| *ttl == 0 || *ttl > TTL_MS_MAX) {
-        return invalid(format!(
-            "message_ttl_ms is {ttl}; 1 to {TTL_MS_MAX} are allowed (3,650 days), or omit it for \
-             messages that do not expire"
-        ));
-    }
-    for (what, max) in [("max_length", max_length), ("max_bytes", max_bytes)] {
-        if let Some(max) = max.filter(|max| *max == 0 || *max > POSITION_MAX) {
-            return invalid(format!(
-                "{what} is {max}; 1 to {POSITION_MAX} are allowed, or omit it for no limit"
-            ));
+    let QueueLimits { message_ttl_ms, max_length, max_bytes, overflow, max_priority, .. } = asked;
+    for (what, given, max) in [
+        ("message_ttl_ms", message_ttl_ms, TTL_MS_MAX),
+        ("max_length", max_length, POSITION_MAX),
+        ("max_bytes", max_bytes, POSITION_MAX),
+        ("max_priority", max_priority.map(u64::from), PRIORITY_MAX.into()),
+    ] {
+        if let Some(given) = given.filter(|given| !(1..=max).contains(given)) {
+            return Err(invalid(format!("{what} is {given}; 1 to {max} are allowed, or omit it")));
         }
     }
     if overflow != Overflow::default() && max_length.is_none() && max_bytes.is_none() {
-        return invalid(format!(
+        return Err(invalid(format!(
             "overflow is {overflow}, but the queue has no length limit; set max_length or max_bytes, \
              or omit overflow"
-        ));
+        )));
     }
-    if let Some(max) = max_priority.filter(|max| !(1..=PRIORITY_MAX).contains(max)) {
-        return invalid(format!(
-            "max_priority is {max}; 1 to {PRIORITY_MAX} are allowed, or omit it for delivery in \
-             arrival order"
-        ));
-    }
-    retries.map_or(Ok(()), check_retries)?;
     Ok(QueueLimits { delivery_limit: asked.delivery_limit.filter(|limit| *limit > 0), ..asked })
 }
 
@@ -91,7 +68,8 @@ const RETRY_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
 /// Maximum backoff factor: 100 times the previous delay.
 const RETRY_FACTOR_PERCENT_MAX: u32 = 10_000;
 
-pub(super) fn check_retries(delays: RetryDelays) -> Result<(), ErrorBody> {
+pub(super) fn check_retries(limits: QueueLimits, is_ordered: bool) -> Result<(), ErrorBody> {
+    let Some(delays) = limits.retries else { return Ok(()) };
     let RetryDelays { first_ms, factor_percent, jitter_percent, most_ms } = delays;
     let text = if first_ms == 0 || first_ms > most_ms {
         format!("retries.first_ms is {first_ms}; 1 to {most_ms} (retries.most_ms) are allowed")
@@ -104,10 +82,14 @@ pub(super) fn check_retries(delays: RetryDelays) -> Result<(), ErrorBody> {
         )
     } else if jitter_percent > 100 {
         format!("retries.jitter_percent is {jitter_percent}; 0 to 100 are allowed")
+    } else if is_ordered {
+        "a queue with a single active consumer delivers in order, and delayed retries would \
+         reorder messages; omit single_active_consumer or retries"
+            .to_owned()
     } else {
         return Ok(());
     };
-    Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+    Err(invalid(text))
 }
 
 #[cfg(test)]

@@ -11,9 +11,8 @@ use bellwether_shard::names::QueueKind;
 use serde_json::Value;
 
 use super::placement::min_isr;
-use super::{deduplication, groups, streams};
+use super::{arguments, streams};
 use crate::cache::effective::declared_options;
-use crate::cache::exchange_types::is_delayed;
 
 /// Arguments are a client's text, so a refusal shows a limited number of them, and their starts.
 const DIFFERENCES_MAX: usize = 16;
@@ -43,7 +42,8 @@ pub fn check_redeclared(
             native_differences(&is, &compared(found), options, earlier)
         }
     };
-    if all.is_empty() { Ok(()) } else { Err(refusal(&found.name, &all)) }
+    let or_update = "change its limits with `queue update`, ";
+    if all.is_empty() { Ok(()) } else { Err(refusal(&found.name, &all, or_update)) }
 }
 
 /// The refusal of an ephemeral queue's declaration, in which every option must be the same.
@@ -51,12 +51,7 @@ pub fn check_redeclared(
 pub fn refused_options(name: &QueueName, is: &QueueOptions, asked: &QueueOptions) -> ErrorBody {
     let mut all = native_differences(is, &Compared::new(false, is, None), asked, &Object::new());
     all.extend(difference("strict", is.strict, asked.strict));
-    let text = format!(
-        "queue {name} exists with other options: {}; declare it with the same options, or delete \
-         it first",
-        all.join("; ")
-    );
-    ErrorBody::not_done(ErrorCode::OptionsDiffer, text)
+    refusal(name, &all, "")
 }
 
 fn native_differences(
@@ -81,11 +76,9 @@ fn argument_differences(
     options: &QueueOptions,
     wanted: &AmqpDeclaration,
 ) -> Vec<String> {
-    let amqp = Some(wanted);
-    let (is_stream, wants_stream) =
-        (QueueKind::of(found.queue).is_stream(), streams::is_stream(amqp));
-    let deduplicates = deduplication::declared(amqp).is_some() && !is_delayed(amqp);
-    if !wants_stream && !deduplicates && groups::group_by(amqp).is_none() {
+    let is_stream = QueueKind::of(found.queue).is_stream();
+    let wants_stream = streams::is_stream(Some(wanted));
+    if !wants_stream && !arguments::groups_or_deduplicates(wanted) {
         let Some(own) = &found.amqp else {
             return vec!["it was declared without AMQP's arguments".to_owned()];
         };
@@ -100,7 +93,7 @@ fn argument_differences(
     let mut all =
         compared(found).differences(&asked, Scope::NativeWithArguments, &found.earlier_values);
     // The declaration of a queue whose release ignored these arguments must keep succeeding.
-    if deduplication::has_arguments(found.amqp.as_ref()) && !found.reads_deduplication {
+    if arguments::names_deduplication(found.amqp.as_ref()) && !found.reads_deduplication {
         all.retain(|one| !DEDUPLICATION_KEYS.contains(&one.key));
     }
     let auto_delete =
@@ -112,14 +105,14 @@ fn text(Difference { key, current, asked }: Difference) -> Option<String> {
     difference(key, current, asked)
 }
 
-fn refusal(name: &QueueName, differences: &[String]) -> ErrorBody {
+fn refusal(name: &QueueName, differences: &[String], remedy: &str) -> ErrorBody {
     let mut listed = differences[..differences.len().min(DIFFERENCES_MAX)].join("; ");
     if differences.len() > DIFFERENCES_MAX {
         listed += "; and more";
     }
     let text = format!(
         "queue {name} exists with other options: {listed}; declare it with the same options, \
-         change its limits with `queue update`, or delete it first"
+         {remedy}or delete it first"
     );
     ErrorBody::not_done(ErrorCode::OptionsDiffer, text)
 }
@@ -166,7 +159,7 @@ mod tests {
     fn many_long_arguments_give_a_short_refusal() {
         let asked = (0..100).map(|n| (format!("x-{n:02}"), json!("é".repeat(1_000)))).collect();
         let differences = entry_differences(&Object::new(), &asked);
-        let text = refusal(&QueueName::new("q").unwrap(), &differences).message;
+        let text = refusal(&QueueName::new("q").unwrap(), &differences, "").message;
         assert!(text.contains("x-00 is none, not \"éé") && text.contains("and more"), "{text}");
         assert!(text.len() < 4_096, "{}", text.len());
     }

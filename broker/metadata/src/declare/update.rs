@@ -9,7 +9,7 @@ use bellwether_coordinator::coordinator::{Coordinator, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_options::{Update, is_further, key, parse_earlier_values};
-use bellwether_protocol::client::{QueueLimits, QueueOptions};
+use bellwether_protocol::client::QueueOptions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{QueueName, VirtualHost};
@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::create::checked_queue;
 use super::exchanges::unreadable;
+use super::queue_limits::invalid;
 use super::queues::{RACES_MAX, raced};
 use super::redeclare::compared;
 use super::writes::Decision;
@@ -58,7 +59,7 @@ impl QueueUpdate {
         let changes_window = self.values.has(key::CACHE_TTL) || self.values.has(key::CACHE_SIZE);
         if changes_window && !stored.reads_deduplication {
             let text = "an earlier release declared the queue; set the window with a policy";
-            return Err(invalid(text.to_owned()));
+            return Err(invalid(text));
         }
         let options = checked(&updated, options)?;
         updated.default_delivery_limit =
@@ -164,14 +165,6 @@ fn checked(queue: &QueueDefinition, options: QueueOptions) -> Result<QueueOption
         )));
     }
     // An AMQP declaration has no retry delays, so its validation skips them.
-    queue_limits::checked(&QueueOptions {
-        single_active_consumer: options.single_active_consumer,
-        limits: QueueLimits { retries: options.limits.retries, ..QueueLimits::default() },
-        ..QueueOptions::default()
-    })?;
+    queue_limits::check_retries(options.limits, options.single_active_consumer)?;
     checked_queue(&queue.name, QueueOptions { min_isr: None, ..options }, queue.amqp.as_ref())
-}
-
-fn invalid(text: String) -> ErrorBody {
-    ErrorBody::not_done(ErrorCode::InvalidOption, text)
 }

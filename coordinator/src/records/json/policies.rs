@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use bellwether_protocol::client::{ApplyTo, DeadLetters, Policy, PolicyDetails, PolicyOptions};
-use bellwether_protocol::names::{ExchangeName, PolicyName, RoutingKey};
+use bellwether_protocol::client::{
+    ApplyTo, DeadLetters, Policy, PolicyDetails, PolicyOptions, QueueLimits,
+};
+use bellwether_protocol::names::{ExchangeName, PolicyName};
 use serde::{Deserialize, Serialize};
 
 use super::document;
-use super::limits::LimitsJson;
 use crate::records::{
     ParametersRecord, PoliciesRecord, StagedPolicies, UnknownEntryFields, UnknownFields,
 };
@@ -37,15 +38,13 @@ struct PolicyJson {
     #[serde(default, skip_serializing_if = "is_zero")]
     priority: i16,
     #[serde(flatten)]
-    limits: LimitsJson,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    dead_letter_exchange: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    dead_letter_routing_key: Option<String>,
+    limits: QueueLimits,
+    #[serde(flatten)]
+    dead_letters: DeadLetters,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    alternate: Option<String>,
+    alternate: Option<ExchangeName>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     apply_to: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -123,11 +122,10 @@ impl From<&Policy> for PolicyJson {
             name: policy.name.to_string(),
             pattern: policy.pattern.clone(),
             priority: policy.priority,
-            limits: (*limits).into(),
-            dead_letter_exchange: dead_letters.exchange.as_ref().map(ToString::to_string),
-            dead_letter_routing_key: dead_letters.routing_key.as_ref().map(ToString::to_string),
+            limits: *limits,
+            dead_letters: dead_letters.clone(),
             expires_ms: *expires_ms,
-            alternate: alternate.as_ref().map(ToString::to_string),
+            alternate: alternate.clone(),
             apply_to: None,
             source: None,
             counts_backlog: false,
@@ -139,21 +137,8 @@ impl From<&Policy> for PolicyJson {
 impl TryFrom<PolicyJson> for Policy {
     type Error = String;
     fn try_from(json: PolicyJson) -> Result<Self, String> {
-        let exchange = |name: Option<String>| {
-            name.map(ExchangeName::new).transpose().map_err(|error| error.to_string())
-        };
-        let routing_key = json.dead_letter_routing_key.map(RoutingKey::new).transpose();
-        let dead_letters = DeadLetters {
-            exchange: exchange(json.dead_letter_exchange)?,
-            routing_key: routing_key.map_err(|error| error.to_string())?,
-        };
-        let alternate = exchange(json.alternate)?;
-        let options = PolicyOptions {
-            limits: json.limits.into(),
-            dead_letters,
-            expires_ms: json.expires_ms,
-            alternate,
-        };
+        let PolicyJson { limits, dead_letters, expires_ms, alternate, .. } = json;
+        let options = PolicyOptions { limits, dead_letters, expires_ms, alternate };
         Ok(Self {
             name: PolicyName::new(json.name).map_err(|error| error.to_string())?,
             pattern: json.pattern,

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 
 use bellwether_protocol::client::{DeadLetters, Lifetime, QueueClass, QueueLimits};
 use bellwether_protocol::ids::{BrokerId, Incarnation, QueueId, StoreId};
-use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::names::{QueueName, VirtualHost};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::limits::LimitsJson;
-use super::{document, host, queue_name};
+use super::document;
 use crate::coordinator::Version;
 use crate::paths;
 use crate::records::{
@@ -27,25 +26,21 @@ struct NameJson {
 #[derive(Serialize, Deserialize)]
 struct DefinitionJson {
     queue: Uuid,
-    virtual_host: String,
-    name: String,
+    virtual_host: VirtualHost,
+    name: QueueName,
     replicas_wanted: u8,
     min_isr: u8,
     /// Absent in documents of older versions.
-    #[serde(default, skip_serializing_if = "ClassJson::is_standard")]
-    class: ClassJson,
+    #[serde(default, skip_serializing_if = "is_standard")]
+    class: QueueClass,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     single_active_consumer: bool,
     #[serde(flatten)]
-    limits: LimitsJson,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    dead_letter_exchange: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    dead_letter_routing_key: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    expires_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    auto_delete: bool,
+    limits: QueueLimits,
+    #[serde(flatten)]
+    dead_letters: DeadLetters,
+    #[serde(flatten)]
+    lifetime: Lifetime,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     further: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -112,40 +107,8 @@ struct PlacementJson {
     unknown: UnknownFields,
 }
 
-/// A [`QueueClass`] in a stored document or a backup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ClassJson {
-    Bulk,
-    #[default]
-    Standard,
-    Vital,
-}
-
-impl ClassJson {
-    fn is_standard(&self) -> bool {
-        *self == ClassJson::Standard
-    }
-}
-
-impl From<QueueClass> for ClassJson {
-    fn from(class: QueueClass) -> Self {
-        match class {
-            QueueClass::Bulk => ClassJson::Bulk,
-            QueueClass::Standard => ClassJson::Standard,
-            QueueClass::Vital => ClassJson::Vital,
-        }
-    }
-}
-
-impl From<ClassJson> for QueueClass {
-    fn from(class: ClassJson) -> Self {
-        match class {
-            ClassJson::Bulk => QueueClass::Bulk,
-            ClassJson::Standard => QueueClass::Standard,
-            ClassJson::Vital => QueueClass::Vital,
-        }
-    }
+fn is_standard(class: &QueueClass) -> bool {
+    *class == QueueClass::Standard
 }
 
 document!(NameRecord as NameJson, "queue name record");
@@ -168,21 +131,15 @@ impl From<&QueueDefinition> for DefinitionJson {
     fn from(record: &QueueDefinition) -> Self {
         Self {
             queue: record.queue.0,
-            virtual_host: record.virtual_host.to_string(),
-            name: record.name.to_string(),
+            virtual_host: record.virtual_host.clone(),
+            name: record.name.clone(),
             replicas_wanted: record.replicas_wanted,
             min_isr: record.min_isr,
-            class: record.class.into(),
+            class: record.class,
             single_active_consumer: record.single_active_consumer,
-            limits: record.limits.into(),
-            dead_letter_exchange: record.dead_letters.exchange.as_ref().map(ToString::to_string),
-            dead_letter_routing_key: record
-                .dead_letters
-                .routing_key
-                .as_ref()
-                .map(ToString::to_string),
-            expires_ms: record.lifetime.expires_ms,
-            auto_delete: record.lifetime.auto_delete,
+            limits: record.limits,
+            dead_letters: record.dead_letters.clone(),
+            lifetime: record.lifetime,
             further: record.further.iter().cloned().collect(),
             used: record.used,
             amqp: record.amqp.clone(),
@@ -206,33 +163,24 @@ impl From<&QueueDefinition> for DefinitionJson {
 impl TryFrom<DefinitionJson> for QueueDefinition {
     type Error = String;
     fn try_from(json: DefinitionJson) -> Result<Self, String> {
-        let exchange = json.dead_letter_exchange.map(ExchangeName::new).transpose();
-        let routing_key = json.dead_letter_routing_key.map(RoutingKey::new).transpose();
-        let dead_letters = DeadLetters {
-            exchange: exchange.map_err(|error| error.to_string())?,
-            routing_key: routing_key.map_err(|error| error.to_string())?,
-        };
         // Without a dead-letter exchange, a delivery limit of 0 means no limit.
-        let says_zero = dead_letters.exchange.is_some();
-        let limits = QueueLimits::from(json.limits);
+        let says_zero = json.dead_letters.exchange.is_some();
+        let delivery_limit = json.limits.delivery_limit.filter(|limit| *limit > 0 || says_zero);
         let owner = |text: String| {
             paths::parse_incarnation(&text)
                 .ok_or_else(|| format!("owner {text:?} is not a broker incarnation"))
         };
         Ok(Self {
             queue: QueueId(json.queue),
-            virtual_host: host(&json.virtual_host)?,
-            name: queue_name(&json.name)?,
+            virtual_host: json.virtual_host,
+            name: json.name,
             replicas_wanted: json.replicas_wanted,
             min_isr: json.min_isr,
-            class: json.class.into(),
+            class: json.class,
             single_active_consumer: json.single_active_consumer,
-            limits: QueueLimits {
-                delivery_limit: limits.delivery_limit.filter(|limit| *limit > 0 || says_zero),
-                ..limits
-            },
-            dead_letters,
-            lifetime: Lifetime { expires_ms: json.expires_ms, auto_delete: json.auto_delete },
+            limits: QueueLimits { delivery_limit, ..json.limits },
+            dead_letters: json.dead_letters,
+            lifetime: json.lifetime,
             further: json.further.into_iter().collect(),
             used: json.used,
             amqp: json.amqp,

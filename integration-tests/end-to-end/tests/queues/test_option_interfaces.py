@@ -1,11 +1,12 @@
 """Each option of the manual's generated page is set through each interface that has it, and read back
-through the others."""
+through the others. guarantees/options.rs covers the Rust client."""
 
 import json
 import re
 from pathlib import Path
 
 import pika
+from harness.browser import BrowserTest
 from harness.queue_setup import QueueTest
 
 PAGE = Path(__file__).parents[4] / "docs/reference/queue-options.md"
@@ -66,7 +67,7 @@ def arguments(options):
     return {"x-queue-type": "quorum", **{f"x-{key}": value for key, value in options.items()}}
 
 
-class Interfaces(QueueTest):
+class OptionTest(QueueTest):
     def put_queue(self, queue, options):
         self.expect(201, self.http.put(f"/api/queues/%2F/{queue}", {"durable": True, "arguments": arguments(options)}))
 
@@ -78,6 +79,8 @@ class Interfaces(QueueTest):
             self.assertEqual({found["option_origins"].get(key) for key in options}, {origin}, queue)
             self.assertEqual([one for one in found["ignored"] if one["name"].split()[-1] in options], [], queue)
 
+
+class Interfaces(OptionTest):
     def test_declarations(self):
         with pika.BlockingConnection(pika.URLParameters(self.cluster.broker(1).amqp_url)) as connection:
             channel = connection.channel()
@@ -144,3 +147,54 @@ class Interfaces(QueueTest):
             self.cluster.cli("queue", "delete", "jobs", "--vhost=saved")
             restore()
             self.assertEqual(described(), before)
+
+
+# Enters each option into its field. One without a field becomes a line of the other arguments or keys.
+FILL = """
+const [options, prefix] = arguments, form = document.querySelector("dialog form"), lines = [];
+for (const [key, value] of Object.entries(options)) {
+  const field = key !== "deduplicate-by" && form.querySelector(`[name=${key}]`);
+  if (field) field.value = value;
+  else lines.push(`${prefix}${key} = ${JSON.stringify(value)}`);
+}
+const other = form.querySelector("[name=arguments], [name=other]");
+if (other) other.value = lines.join("\\n");
+else if (lines.length > 0) throw new Error(`no field for ${lines}`);
+"""
+
+
+class WebUi(BrowserTest, OptionTest):
+    def save(self, options, prefix=""):
+        self.browser.see("dialog form")
+        self.browser.run(FILL, options, prefix)
+        self.browser.submit()
+
+    def check_page(self, queue, key, options, origin=None):
+        self.check(queue, options, origin)
+        self.visit("queues", "/", queue)
+        self.browser.see("h1", queue)
+        self.browser.see("dd", f"from the {origin or 'declaration'}")
+        self.browser.see("dd code", f"{key}: " + json.dumps(options[key]).strip('"'))
+
+    def test_the_dialogs_set_every_option_and_the_page_shows_it(self):
+        self.put_queue("dead-letters", {})
+        self.expect(201, self.http.post("/api/bindings/%2F/e/amq.topic/q/dead-letters", {"routing_key": "#"}))
+        self.log_in()
+        for key, options, _ in options_set_by("declaration"):
+            self.visit("queues")
+            self.browser.click("New queue")
+            self.save({"name": f"new.{key}", "type": "quorum", **options}, "x-")
+            self.check_page(f"new.{key}", key, options)
+        for key, options, _ in options_set_by("update"):
+            self.put_queue(f"edited.{key}", {name: it for name, it in options.items() if name in KEYS})
+            self.visit("queues", "/", f"edited.{key}")
+            self.browser.see("h1", f"edited.{key}")
+            self.browser.click("Edit")
+            self.save({name: it for name, it in options.items() if name not in KEYS})
+            self.check(f"edited.{key}", options)
+        for key, options, _ in options_set_by("policy"):
+            self.put_queue(f"covered.{key}", {})
+            self.visit("policies")
+            self.browser.click("New policy")
+            self.save({"name": key, "pattern": f"^covered.{key}$", **options})
+            self.check_page(f"covered.{key}", key, options, "policy")

@@ -28,6 +28,7 @@ mod login;
 mod lost_cluster;
 mod memory;
 mod monitoring;
+mod options;
 mod partitions;
 mod pipelines;
 mod policies;

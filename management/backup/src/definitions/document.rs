@@ -7,9 +7,7 @@ use bellwether_client::{
     Arguments, Binding, DeadLetters, Destination, ExchangeKind, ExchangeName, ExchangeOptions,
     Lifetime, Overflow, QueueClass, QueueLimits, QueueName, QueueOptions, RoutingKey,
 };
-use bellwether_coordinator::records::{
-    ClassJson, LimitsJson, arguments_from_json, arguments_to_json,
-};
+use bellwether_coordinator::records::{arguments_from_json, arguments_to_json};
 use bellwether_definitions::updates::EarlierValues;
 use bellwether_management::operations::option_text::retries_text;
 use bellwether_options::{DEFAULT_DELIVERY_LIMIT, is_further, parse_earlier_values};
@@ -85,11 +83,11 @@ pub struct Options {
     pub min_isr: u8,
     /// Absent from backups that predate queue classes.
     #[serde(default)]
-    pub class: ClassJson,
+    pub class: QueueClass,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub single_active_consumer: bool,
     #[serde(flatten)]
-    pub limits: LimitsJson,
+    pub limits: QueueLimits,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter_exchange: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -111,7 +109,6 @@ impl From<QueueOptions> for Options {
         let dead_letter_routing_key = routing_key.map(|key| key.to_string());
         // The definition records the value that the queue was declared with.
         let min_isr = min_isr.unwrap_or(replicas / 2 + 1);
-        let (class, limits) = (class.into(), limits.into());
         Options {
             replicas,
             min_isr,
@@ -134,9 +131,9 @@ impl Options {
             // A definition records the default like an explicit value. Only the default can be
             // declared with fewer brokers than `min_isr`, as it may have been originally.
             min_isr: Some(self.min_isr).filter(|min_isr| *min_isr != self.replicas / 2 + 1),
-            class: self.class.into(),
+            class: self.class,
             single_active_consumer: self.single_active_consumer,
-            limits: self.limits.into(),
+            limits: self.limits,
             dead_letters: self.dead_letters()?,
             lifetime: Lifetime { expires_ms: self.expires_ms, auto_delete: self.auto_delete },
             further: self.further.clone().into_iter().collect(),
@@ -149,12 +146,13 @@ impl Options {
     pub fn with_default_limit(&self) -> Options {
         let default = self.dead_letter_exchange.as_ref().map(|_| DEFAULT_DELIVERY_LIMIT);
         let delivery_limit = self.limits.delivery_limit.or(default);
-        Options { limits: LimitsJson { delivery_limit, ..self.limits }, ..self.clone() }
+        Options { limits: QueueLimits { delivery_limit, ..self.limits }, ..self.clone() }
     }
 
     /// These options without those that an update can change.
     pub fn fixed(&self) -> Options {
-        let limits = LimitsJson { max_priority: self.limits.max_priority, ..LimitsJson::default() };
+        let limits =
+            QueueLimits { max_priority: self.limits.max_priority, ..QueueLimits::default() };
         let (dead_letter_exchange, dead_letter_routing_key, expires_ms) = (None, None, None);
         let further = BTreeMap::new();
         Options {
@@ -180,7 +178,6 @@ impl Options {
 impl std::fmt::Display for Options {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Options { replicas, min_isr, class, single_active_consumer, limits, .. } = self;
-        let class = QueueClass::from(*class);
         write!(f, "replicas {replicas}, min_isr {min_isr}, class {class}")?;
         if *single_active_consumer {
             f.write_str(", single_active_consumer")?;
@@ -197,7 +194,7 @@ impl std::fmt::Display for Options {
         if let Some(most) = limits.max_bytes {
             write!(f, ", max_bytes {most}")?;
         }
-        let QueueLimits { overflow, retries, .. } = (*limits).into();
+        let QueueLimits { overflow, retries, .. } = *limits;
         if overflow != Overflow::default() {
             write!(f, ", overflow {overflow}")?;
         }

@@ -6,7 +6,6 @@ use bellwether_client::admin::{ApplyTo, PolicyDetails};
 use bellwether_client::{
     Client, DeadLetters, ExchangeName, Policy, PolicyName, PolicyOptions, QueueLimits, RoutingKey,
 };
-use bellwether_coordinator::records::LimitsJson;
 use bellwether_management::operations::option_text::policy_options;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +18,7 @@ pub struct PolicyJson {
     #[serde(default)]
     pub priority: i16,
     #[serde(flatten)]
-    pub limits: LimitsJson,
+    pub limits: QueueLimits,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter_exchange: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -47,7 +46,7 @@ impl PolicyJson {
         let given = PolicyJson {
             pattern: policy.pattern,
             priority: policy.priority,
-            limits: limits.into(),
+            limits,
             dead_letter_exchange: dead_letters.exchange.map(|name| name.to_string()),
             dead_letter_routing_key: dead_letters.routing_key.map(|key| key.to_string()),
             expires_ms,
@@ -83,7 +82,7 @@ impl PolicyJson {
             routing_key: routing_key.map_err(Failure::usage)?,
         };
         let options = PolicyOptions {
-            limits: QueueLimits::from(self.limits),
+            limits: self.limits,
             dead_letters,
             expires_ms: self.expires_ms,
             alternate: exchange(&self.alternate)?,

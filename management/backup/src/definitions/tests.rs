@@ -2,8 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use bellwether_client::QueueLimits;
-use bellwether_coordinator::records::{ClassJson, LimitsJson, OverflowJson};
+use bellwether_client::{Overflow, QueueClass, QueueLimits};
 
 use super::document::*;
 use super::plan::*;
@@ -29,9 +28,9 @@ fn definitions() -> Definitions {
             Options {
                 replicas: 3,
                 min_isr: 2,
-                class: ClassJson::Standard,
+                class: QueueClass::Standard,
                 single_active_consumer: false,
-                limits: LimitsJson::default(),
+                limits: QueueLimits::default(),
                 dead_letter_exchange: None,
                 dead_letter_routing_key: None,
                 expires_ms: None,
@@ -73,9 +72,9 @@ fn existing_definitions_are_kept_and_missing_ones_are_created() {
         Options {
             replicas: 1,
             min_isr: 1,
-            class: ClassJson::Standard,
+            class: QueueClass::Standard,
             single_active_consumer: false,
-            limits: LimitsJson { message_ttl_ms: Some(5_000), ..LimitsJson::default() },
+            limits: QueueLimits { message_ttl_ms: Some(5_000), ..QueueLimits::default() },
             dead_letter_exchange: None,
             dead_letter_routing_key: None,
             expires_ms: None,
@@ -100,9 +99,9 @@ fn a_conflict_names_both_values() {
         Options {
             replicas: 3,
             min_isr: 1,
-            class: ClassJson::Vital,
+            class: QueueClass::Vital,
             single_active_consumer: false,
-            limits: LimitsJson::default(),
+            limits: QueueLimits::default(),
             dead_letter_exchange: None,
             dead_letter_routing_key: None,
             expires_ms: None,
@@ -146,10 +145,10 @@ fn a_backup_round_trips_and_a_newer_format_is_refused() {
 fn limits_of_a_queue_round_trip() {
     let mut definitions = definitions();
     let options = definitions.queues.get_mut("q").unwrap();
-    options.limits = QueueLimits { delivery_limit: Some(5), ..QueueLimits::default() }.into();
+    options.limits = QueueLimits { delivery_limit: Some(5), ..QueueLimits::default() };
 
     options.limits.max_length = Some(10);
-    options.limits.overflow = OverflowJson::RejectPublish;
+    options.limits.overflow = Overflow::RejectPublish;
     assert!(options.to_string().ends_with("max_length 10, overflow reject-publish"));
     let text = serde_json::to_vec(&definitions).unwrap();
     assert_eq!(parse(&text), Ok(definitions));

@@ -39,6 +39,7 @@ export const OPTIONS = [
   ["overflow", "When full", "text"],
   ["dead-letter-exchange", "Dead-letter exchange", "text"],
   ["dead-letter-routing-key", "Dead-letter routing key", "text"],
+  ["dead-letter-strategy", "Dead letters without a route", "text"],
   ["delivery-limit", "Delivery limit", "number"],
   ["consumer-timeout", "Consumer timeout (ms)", "number"],
   ["expires", "Delete if unused for (ms)", "number"],
@@ -55,6 +56,10 @@ const CHOICES = {
     ["drop-head", "Drop the oldest"],
     ["reject-publish", "Refuse new messages"],
     ["reject-publish-dlx", "Refuse and dead-letter new messages"],
+  ],
+  "dead-letter-strategy": [
+    ["at-least-once", "Wait for a route"],
+    ["at-most-once", "Are dropped"],
   ],
   "delayed-retry-type": [
     ["all", "All"],
