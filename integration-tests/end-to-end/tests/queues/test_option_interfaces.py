@@ -163,38 +163,51 @@ else if (lines.length > 0) throw new Error(`no field for ${lines}`);
 """
 
 
+# These conflict with another option.
+ALONE = ("single-active-consumer", "group-by", "max-priority", "deduplicate-by", "delayed-retry-type")
+
+
+def combined(way):
+    """The samples in as few dialogs as possible, by name."""
+    dialogs = {}
+    for key, options, _ in options_set_by(way):
+        dialogs.setdefault(key if key in ALONE else "others", {}).update(options)
+    return dialogs.items()
+
+
 class WebUi(BrowserTest, OptionTest):
     def save(self, options, prefix=""):
         self.browser.see("dialog form")
         self.browser.run(FILL, options, prefix)
         self.browser.submit()
 
-    def check_page(self, queue, key, options, origin=None):
+    def check_page(self, queue, options, origin=None):
         self.check(queue, options, origin)
         self.visit("queues", "/", queue)
         self.browser.see("h1", queue)
         self.browser.see("dd", f"from the {origin or 'declaration'}")
-        self.browser.see("dd code", f"{key}: " + json.dumps(options[key]).strip('"'))
+        for key, value in options.items():
+            self.browser.see("dd code", f"{key}: " + json.dumps(value).strip('"'))
 
     def test_the_dialogs_set_every_option_and_the_page_shows_it(self):
         self.put_queue("dead-letters", {})
         self.expect(201, self.http.post("/api/bindings/%2F/e/amq.topic/q/dead-letters", {"routing_key": "#"}))
         self.log_in()
-        for key, options, _ in options_set_by("declaration"):
+        for key, options in combined("declaration"):
             self.visit("queues")
             self.browser.click("New queue")
             self.save({"name": f"new.{key}", "type": "quorum", **options}, "x-")
-            self.check_page(f"new.{key}", key, options)
-        for key, options, _ in options_set_by("update"):
+            self.check_page(f"new.{key}", options)
+        for key, options in combined("update"):
             self.put_queue(f"edited.{key}", {name: it for name, it in options.items() if name in KEYS})
             self.visit("queues", "/", f"edited.{key}")
             self.browser.see("h1", f"edited.{key}")
             self.browser.click("Edit")
             self.save({name: it for name, it in options.items() if name not in KEYS})
             self.check(f"edited.{key}", options)
-        for key, options, _ in options_set_by("policy"):
+        for key, options in combined("policy"):
             self.put_queue(f"covered.{key}", {})
             self.visit("policies")
             self.browser.click("New policy")
             self.save({"name": key, "pattern": f"^covered.{key}$", **options})
-            self.check_page(f"covered.{key}", key, options, "policy")
+            self.check_page(f"covered.{key}", options, "policy")
