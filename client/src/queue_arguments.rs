@@ -1,8 +1,8 @@
 //! The queue options that travel as the arguments of an AMQP declaration: groups and deduplication.
 
 use bellwether_protocol::client::{
-    AccountRequest, AmqpDeclaration, AmqpRequest, Deduplication, DryRun, PolicyDetails, Put,
-    QueueOptions, Request, Welcome,
+    AccountRequest, AmqpDeclaration, AmqpRequest, Deduplication, DryRun, Put, QueueOptions,
+    Request, Welcome,
 };
 use bellwether_protocol::deduplication::{DEDUPLICATING_TYPE, DeduplicateBy, KEY_HEADER};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -40,7 +40,7 @@ pub(crate) fn refuse_further(request: &Request, welcome: &Welcome) -> Option<Err
         }
         Request::Accounts(AccountRequest::Put { put, .. }) if let Put::Policy(policy) = &**put => {
             let source: Value = policy.source.as_ref()?.parse().ok()?;
-            source[PolicyDetails::FURTHER_KEYS].as_object()?.keys().next()?.clone()
+            source[0].as_object()?.keys().next()?.clone()
         }
         _ => return None,
     };

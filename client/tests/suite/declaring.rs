@@ -133,7 +133,7 @@ async fn options_that_the_broker_would_ignore_are_refused() {
         priority: 0,
         options: PolicyOptions::default(),
     });
-    policy.source = Some(json!({"further": {"consumer-timeout": 5}}).to_string());
+    policy.source = Some(json!([{"consumer-timeout": 5}]).to_string());
     let refusal = client.put(Put::Policy(policy)).await.unwrap_err();
     assert!(refusal.to_string().contains("would ignore consumer-timeout"), "{refusal}");
 }

@@ -2,7 +2,7 @@
 
 use bellwether_client::admin::{Account, PolicyDetails, VirtualHostSummary};
 use bellwether_client::{Binding, Destination, VirtualHost};
-use bellwether_options::{DEDUPLICATION_KEYS, QueueType, RETRY_KEYS, Spec, key};
+use bellwether_options::{DEDUPLICATION_KEYS, PolicySettings, QueueType, RETRY_KEYS, Spec, key};
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
@@ -185,6 +185,12 @@ pub(crate) fn exported_policy(details: &PolicyDetails, host: &VirtualHost) -> Va
     let mut others = row["definition"].as_object().cloned().unwrap_or_default();
     others.retain(|key, _| policy::is_known_key(key) && !definition.contains_key(key));
     others.retain(|key, _| !unset.contains(&key.as_str()));
+    // 0.1.9 reads a backoff only from this field, and would skip classic queues for its keys.
+    let backoff = PolicySettings::of(details).settings.whole_backoff();
+    if details.apply_to.is_none() && backoff.is_some() {
+        others.retain(|key, _| !RETRY_KEYS.contains(&key.as_str()));
+        row[policy::NATIVE]["retries"] = json!(backoff);
+    }
     if !others.is_empty() {
         row[policy::OTHER_KEYS] = others.into();
     }

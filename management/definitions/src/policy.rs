@@ -7,7 +7,7 @@ use bellwether_client::{
 use bellwether_coordinator::users::Pattern;
 use bellwether_options::{
     DEDUPLICATION_KEYS, Kind, PolicySettings, READS_DEDUPLICATION, RETRY_KEYS, Settings, Spec,
-    UPSTREAM_KEYS, further_keys, integer, key, set_further_keys, upstream_choice,
+    UPSTREAM_KEYS, integer, key, set_further_keys, upstream_choice,
 };
 use serde_json::{Map, Value, json};
 
@@ -19,7 +19,7 @@ const ALTERNATE: &str = "alternate-exchange";
 
 /// The field that marks a native policy, which does not apply to streams. It holds the highest
 /// priority, which has no key. RabbitMQ ignores the field.
-const NATIVE: &str = "bellwether_native";
+pub(crate) const NATIVE: &str = "bellwether_native";
 
 /// The field of an export with the keys that have no effect. They still decide to which queue types
 /// the policy applies.
@@ -46,7 +46,7 @@ pub fn parse(name: &str, body: &Value) -> Result<ParsedPolicy, Invalid> {
     let mut definition = fields.object(OTHER_KEYS)?;
     definition.extend(fields.object("definition")?);
     let own_limits = fields.get(NATIVE).map(native_limits).transpose()?;
-    // An export of 0.1.9 has the backoff only there.
+    // An export has the backoff of a native policy only there.
     if !RETRY_KEYS.iter().any(|key| definition.contains_key(*key)) {
         let mut delays = Settings::default();
         delays.set_backoff(own_limits.and_then(|limits| limits.retries));
@@ -120,8 +120,7 @@ fn implied_apply_to(options: &PolicyOptions) -> ApplyTo {
 pub fn to_json(details: &PolicyDetails, host: &VirtualHost) -> Value {
     let PolicyDetails { policy, apply_to, source, .. } = details;
     let apply_to = apply_to.unwrap_or(implied_apply_to(&policy.options));
-    let source = source.as_deref().filter(|_| further_keys(details).is_none());
-    let source = source.and_then(|source| serde_json::from_str(source).ok());
+    let source = source.as_deref().and_then(|source| serde_json::from_str(source).ok());
     let mut shown: Map<String, Value> = source.unwrap_or_else(|| {
         present([
             ("pattern", pattern::from_native(&policy.pattern).into()),
@@ -287,6 +286,10 @@ mod tests {
         assert_eq!(parse("p", &exported).unwrap().details, edited);
 
         assert_eq!(exported["definition"], json!({"delivery-limit": 3, "consumer-timeout": 9}));
+        assert_eq!(
+            (&exported[OTHER_KEYS], &exported[NATIVE]),
+            (&Value::Null, &json!({"retries": backoff}))
+        );
 
         shown.as_object_mut().unwrap().remove(NATIVE);
         keep_native(&mut shown, &native);

@@ -128,8 +128,7 @@ impl Edit<'_> {
             preview.remarks.push(format!("this replaces {noun} {name}, which also set {keys}"));
         }
         preview.remarks.extend(changes.iter().map(|(change, names)| self.describe(change, names)));
-        let ends_staging = |queue: &str| edited().any(|rule| rule.unstages(queue));
-        let limits = situation.changes(&self.after, ends_staging);
+        let limits = situation.changes(&self.after, is_named);
         preview.loss = Loss::estimate(client, &limits, &Additions::default()).await?;
         Ok(preview)
     }

@@ -302,13 +302,9 @@ pub struct PolicyDetails {
     /// `None` applies the policy to the kinds of object for which it has options. Otherwise it may
     /// have no options, and still takes precedence over policies of lower priority.
     pub apply_to: Option<ApplyTo>,
-    /// The JSON from which the policy was converted. Brokers store it and do not read it.
+    /// The JSON object from which the policy was converted. A native policy may instead have an
+    /// array of one object, with the keys that its options lack.
     pub source: Option<String>,
-}
-
-impl PolicyDetails {
-    /// The field of a native policy's `source` with the keys that its options lack.
-    pub const FURTHER_KEYS: &str = "further";
 }
 
 impl From<Policy> for PolicyDetails {

@@ -112,14 +112,14 @@ impl PolicySettings {
 #[must_use]
 pub fn further_keys(details: &PolicyDetails) -> Option<Map<String, Value>> {
     let source: Value = details.source.as_deref()?.parse().ok()?;
-    Some(untyped(source[PolicyDetails::FURTHER_KEYS].as_object()?))
+    Some(untyped(source[0].as_object()?))
 }
 
 /// Gives a native policy those keys of `definition` that its options cannot state.
 pub fn set_further_keys(details: &mut PolicyDetails, definition: &Map<String, Value>) {
     let further = untyped(definition);
-    let source = json!({ PolicyDetails::FURTHER_KEYS: further });
-    details.source = (!further.is_empty()).then(|| source.to_string());
+    // In an array, because 0.1.9 shows an object in place of the policy.
+    details.source = (!further.is_empty()).then(|| json!([further]).to_string());
 }
 
 fn untyped(definition: &Map<String, Value>) -> Map<String, Value> {

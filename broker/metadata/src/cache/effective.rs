@@ -67,15 +67,20 @@ impl Effective {
     }
 
     /// Turns off what drops stored messages. A TTL stays, because a message that arrived without
-    /// one would never leave a wait queue.
-    pub fn suspend_drops(&mut self) {
-        let settings = &mut self.settings;
+    /// one would never leave a wait queue. So do the limits of `policy` and `caps`, which were set
+    /// apart from the import.
+    pub fn suspend_drops(&mut self, policy: &PolicySettings, caps: &PolicySettings) {
+        let bare = Declaration::new(self.declaration.kind, &QueueOptions::default(), None);
+        let (lasting, settings) = (bare.in_effect(policy, caps).to_json(), &mut self.settings);
         let drops_head = self.declaration.kind == QueueType::Stream
             || settings.limits().overflow == Overflow::DropHead;
         settings.ignore(PolicyBatch::IGNORED_WHILE_STAGED, WHILE_STAGED);
         let lengths = [key::MAX_LENGTH, key::MAX_BYTES].into_iter().filter(|_| drops_head);
         for key in lengths.chain([key::MAX_AGE, key::EXPIRES]) {
-            settings.disable(key, "an import has not finished");
+            match lasting.get(key) {
+                Some(value) => settings.set(key, value.clone()),
+                None => settings.disable(key, "an import has not finished"),
+            }
         }
         // The import may still be creating the route.
         self.unroutable = Unroutable::Wait;

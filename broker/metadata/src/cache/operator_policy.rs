@@ -7,7 +7,7 @@ use bellwether_protocol::client::ApplyTo;
 use serde_json::{Map, Value, json};
 
 /// A valid operator policy.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct OperatorPolicy {
     /// In RabbitMQ's syntax.
     pattern: String,

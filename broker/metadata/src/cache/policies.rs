@@ -287,7 +287,15 @@ impl Policies {
         let caps = operator_policy.map_or(&none, |one| &one.caps);
         let mut effective = Effective::new(declared, &target, given, caps);
         if staged.is_some() && !is_internal(declared) {
-            effective.suspend_drops();
+            let mut listed = self.by_host.get(host).into_iter().flatten();
+            let is_listed = chosen.is_some_and(|one| listed.any(|it| it.details == one.details));
+            let mut listed = self.operator_policies.get(host).into_iter().flatten();
+            let are_caps_listed = operator_policy
+                .is_some_and(|one| listed.any(|it| it.name == one.name && it.policy == one.policy));
+            effective.suspend_drops(
+                if is_listed { given } else { &none },
+                if are_caps_listed { caps } else { &none },
+            );
         }
         let counting = [
             chosen.filter(|one| one.counts_backlog).map(|one| &one.for_queues),

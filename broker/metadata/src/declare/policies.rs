@@ -9,7 +9,7 @@ use bellwether_coordinator::records::{PoliciesRecord, RecordError};
 use bellwether_coordinator::users::Pattern;
 use bellwether_options::{PolicySettings, key};
 use bellwether_protocol::client::{
-    ApplyTo, DeadLetters, Lifetime, Policy, PolicyDetails, PolicyOptions, PutOutcome, QueueLimits,
+    DeadLetters, Lifetime, Policy, PolicyDetails, PolicyOptions, PutOutcome, QueueLimits,
     QueueOptions,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -19,6 +19,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::policy_batch::refuse_outranked;
 use super::queues::{RACES_MAX, create, raced};
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
@@ -102,8 +103,8 @@ impl Change {
 
     fn to_write(&self, path: Path, present: Option<&Document>) -> NextWrite {
         let mut record = read(present).map_err(|error| exchanges::unreadable(&error))?;
-        let has_unstaged = self.unstage(&mut record);
-        let outcome = self.apply(&mut record)?.or(has_unstaged.then_some(PutOutcome::Updated));
+        let restaged = self.restage(&mut record)?.and(Some(PutOutcome::Updated));
+        let outcome = self.apply(&mut record)?.or(restaged);
         let Some(outcome) = outcome else { return Ok(None) };
         let bytes = record.to_bytes();
         if bytes.len() > DOCUMENT_BYTES_MAX.max(present.map_or(0, |it| it.bytes.len())) {
@@ -123,27 +124,14 @@ impl Change {
         }
     }
 
-    /// Ends the staging of the queues that the policy names, before or after this change. They
-    /// would otherwise follow an interrupted import for ever. Returns whether there were any.
-    fn unstage(&self, record: &mut PoliciesRecord) -> bool {
-        let Some(staged) = &mut record.staged else { return false };
-        let before = record.policies.iter().find(|one| one.policy.name == *self.name());
-        let after = match self {
-            Change::Set(details) => Some(&**details),
-            Change::Delete(_) => None,
-        };
-        let count = staged.queues.len();
-        for details in before.into_iter().chain(after).filter(|one| concerns_queues(one)) {
-            // The cache skips an invalid pattern too.
-            if let Ok(pattern) = Pattern::new(&details.policy.pattern) {
-                staged.queues.retain(|queue| !pattern.permits(queue));
-            }
+    /// Changes the policies that an unfinished import has staged too, so that its queues follow.
+    fn restage(&self, record: &mut PoliciesRecord) -> Result<Option<PutOutcome>, ErrorBody> {
+        let Some(staged) = &mut record.staged else { return Ok(None) };
+        let outcome = self.apply(&mut staged.policies)?;
+        if let (Change::Set(details), Some(_)) = (self, outcome) {
+            refuse_outranked(details, staged, &record.policies)?;
         }
-        let has_unstaged = staged.queues.len() < count;
-        if staged.queues.is_empty() {
-            record.staged = None;
-        }
-        has_unstaged
+        Ok(outcome)
     }
 
     /// `None` if the record already has the change.
@@ -188,13 +176,6 @@ pub(super) fn replace(path: &Path, present: Option<&Document>, bytes: Bytes) -> 
     match present {
         None => create(path, bytes),
         Some(document) => Write::Set { path: path.clone(), bytes, version: document.version },
-    }
-}
-
-fn concerns_queues(details: &PolicyDetails) -> bool {
-    match details.apply_to {
-        Some(apply_to) => apply_to != ApplyTo::Exchanges,
-        None => details.policy.options.concerns_queues(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Policy batches: setting several policies and operator policies in one transaction, and staging
 //! them for the queues that an import creates before that transaction.
 
+use std::cmp::Reverse;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellwether_coordinator::coordinator::{Document, Path, WRITE_BYTES_MAX, Write};
@@ -8,7 +9,10 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     OPERATOR_POLICIES_MAX, ParametersRecord, PoliciesRecord, StagedPolicies,
 };
-use bellwether_protocol::client::{Component, Parameter, PolicyBatch, PutOutcome};
+use bellwether_coordinator::users::Pattern;
+use bellwether_protocol::client::{
+    ApplyTo, Component, Parameter, PolicyBatch, PolicyDetails, PutOutcome,
+};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use tokio::time::Instant;
@@ -151,6 +155,39 @@ fn with_staged(
     record
 }
 
+/// Refuses a policy that would lose to one which is only staged, and which no listing shows.
+pub(super) fn refuse_outranked(
+    new: &PolicyDetails,
+    staged: &StagedPolicies,
+    listed: &[PolicyDetails],
+) -> Result<(), ErrorBody> {
+    let rank = |one: &PolicyDetails| (Reverse(one.policy.priority), one.policy.name.clone());
+    let Some(pattern) = queue_pattern(new) else { return Ok(()) };
+    let named = Vec::from_iter(staged.queues.iter().filter(|queue| pattern.permits(queue)));
+    let ahead = staged.policies.policies.iter().filter(|one| rank(one) < rank(new));
+    for hidden in ahead.filter(|one| !named.is_empty() && !listed.contains(one)) {
+        let Some(pattern) = queue_pattern(hidden) else { continue };
+        if let Some(queue) = named.iter().find(|queue| pattern.permits(queue)) {
+            let (name, priority) = (&hidden.policy.name, hidden.policy.priority);
+            let text = format!(
+                "an import has not finished, and its policy {name} outranks this one on queue \
+                 {queue}; run the import again, or use a priority above {priority}"
+            );
+            return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+        }
+    }
+    Ok(())
+}
+
+/// The pattern of a policy for queues. The cache skips an invalid one too.
+fn queue_pattern(details: &PolicyDetails) -> Option<Pattern> {
+    let concerns_queues = match details.apply_to {
+        Some(apply_to) => apply_to != ApplyTo::Exchanges,
+        None => details.policy.options.concerns_queues(),
+    };
+    Pattern::new(&details.policy.pattern).ok().filter(|_| concerns_queues)
+}
+
 #[cfg(test)]
 mod tests {
     use bellwether_protocol::client::{Policy, PolicyOptions};
@@ -208,9 +245,16 @@ mod tests {
         broker.declare("other").await;
         let policy = batch(3, 40).policies.remove(0).policy;
         let later = Policy { name: "later".parse().unwrap(), pattern: "named".into(), ..policy };
-        broker.declarations.set_policy(&host(), later).await.unwrap();
+        let refusal = broker.declarations.set_policy(&host(), later.clone()).await.unwrap_err();
+        assert!(refusal.message.contains("policy all outranks this one on queue named"));
+        assert_eq!(limits(&broker, "named"), (None, Some(TTL_MS + 50)));
+
+        let later = Policy { priority: 1, ..later };
+        broker.declarations.set_policy(&host(), later.clone()).await.unwrap();
         assert_eq!(limits(&broker, "named"), (Some(3), Some(TTL_MS + 3)));
         assert_eq!(limits(&broker, "other"), (None, Some(TTL_MS + 50)));
+        broker.declarations.delete_policy(&host(), &later.name).await.unwrap();
+        assert_eq!(limits(&broker, "named"), (None, Some(TTL_MS + 50)));
     }
 
     #[tokio::test]
@@ -220,11 +264,12 @@ mod tests {
         staged.staged_for = Some(vec![queue("new")]);
         put(&broker, &staged).await.unwrap();
         broker.declare("new").await;
-        let value = r#"{"pattern": "new", "priority": 9, "definition": {"message-ttl": 5}}"#;
+        let definition = json!({"message-ttl": 5, "max-length": 70});
+        let value = json!({"pattern": "new", "priority": 9, "definition": definition});
         let cap =
-            Parameter::new(Component::OperatorPolicy, "later".parse().unwrap(), value.to_owned());
+            Parameter::new(Component::OperatorPolicy, "later".parse().unwrap(), value.to_string());
         broker.declarations.put_limit_parameter(&host(), &cap, false).await.unwrap();
-        assert_eq!(limits(&broker, "new"), (None, Some(5)));
+        assert_eq!(limits(&broker, "new"), (Some(70), Some(5)));
         let delete = crate::ParameterChange::Delete { revision: None };
         let key = (Component::OperatorPolicy, "later");
         broker.declarations.change_parameter(&host(), key, delete, false).await.unwrap();

@@ -179,6 +179,13 @@ class EditDialog(BrowserTest, UpdateTest):
         changed = {"max-length": 2, "retries": retries, "delayed-retry-min": 30000}
         self.assertEqual(self.options("orders"), {**before, **changed})
 
+        self.browser.click("Edit")
+        self.browser.see("[name=delayed-retry-factor]")
+        self.browser.run("document.querySelector('[name=delayed-retry-factor]').value = ''")
+        self.browser.submit()
+        linear = self.options("orders")
+        self.assertEqual((linear["delayed-retry-type"], linear.get("delayed-retry-factor")), ("all", None))
+
     def test_the_dialog_keeps_the_kind_and_the_maximum_of_an_amqp_delay(self):
         delays = {"delayed-retry-type": "failed", "delayed-retry-min": 500, "delayed-retry-max": 9000}
         arguments = {f"x-{key}": value for key, value in delays.items()}

@@ -58,13 +58,9 @@ impl Situation {
     }
 
     /// Each queue's limits now and under `rules`. A queue of an unfinished import drops nothing
-    /// until a change `ends_staging` for it.
+    /// until a change `reaches` it.
     #[must_use]
-    pub fn changes(
-        &self,
-        rules: &[Rule],
-        ends_staging: impl Fn(&str) -> bool,
-    ) -> Vec<QueueChange<'_>> {
+    pub fn changes(&self, rules: &[Rule], reaches: impl Fn(&str) -> bool) -> Vec<QueueChange<'_>> {
         let mut changes = Vec::new();
         let rules = self.rules_by_queue(&self.rules).into_iter().zip(self.rules_by_queue(rules));
         for (queue, (old_rules, new_rules)) in self.queues.iter().zip(rules) {
@@ -72,7 +68,7 @@ impl Situation {
             let mut after = DropLimits::of(queue.into(), &new_rules);
             if queue.ignored.iter().any(|it| it.name == PolicyBatch::IGNORED_WHILE_STAGED) {
                 before = before.suspended();
-                if !ends_staging(queue.summary.name.as_str()) {
+                if !reaches(queue.summary.name.as_str()) {
                     after = before.clone();
                 }
             }

@@ -78,13 +78,6 @@ impl Rule {
         self.for_exchanges && self.pattern.permits(name)
     }
 
-    /// Whether a change of it takes a queue of this name out of an unfinished import.
-    pub fn unstages(&self, queue: &str) -> bool {
-        !self.is_operators
-            && self.for_queues.is_some_and(|apply_to| apply_to != ApplyTo::Exchanges)
-            && self.pattern.permits(queue)
-    }
-
     pub(super) fn sets_alternate_exchange(&self) -> bool {
         self.keys.iter().any(|key| key == "alternate-exchange")
     }

@@ -113,9 +113,12 @@ export function readOptions(form, prefix, current = {}) {
       type === "number" ? Number(read(form, key)) : read(form, key),
     ]),
   );
-  // A first delay alone has no effect, so a new one gets the CLI's backoff.
-  const isNewDelay = isSet("delayed-retry-min") && !("delayed-retry-min" in current);
-  if (isNewDelay && !isSet("delayed-retry-type")) options[`${prefix}delayed-retry-factor`] ??= 2;
+  // A first delay alone has no effect. A new one gets the CLI's backoff, and one that has lost its
+  // factor grows linearly.
+  if (isSet("delayed-retry-min") && !isSet("delayed-retry-type") && !isSet("delayed-retry-factor")) {
+    if (!("delayed-retry-min" in current)) options[`${prefix}delayed-retry-factor`] = 2;
+    else if ("delayed-retry-factor" in current) options[`${prefix}delayed-retry-type`] = "all";
+  }
   return options;
 }
 

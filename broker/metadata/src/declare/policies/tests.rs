@@ -2,6 +2,7 @@
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
+use bellwether_protocol::client::ApplyTo;
 use bellwether_protocol::client::{ExchangeKind, Overflow, Response, RetryDelays};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::RoutingKey;
