@@ -18,10 +18,11 @@ use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::retry_floors::{REPORT_INTERVAL, RetryFloors};
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::Leases;
+use bellwether_telemetry::memory::Pool;
 use bellwether_telemetry::traces::{Exporter, Traces};
 use tokio::sync::watch;
 
-use super::process::Process;
+use super::process::{Process, pool_limits};
 use super::relay::Dialer;
 use super::storage::Joined;
 use super::{BrokerError, clock_watch};
@@ -146,6 +147,7 @@ fn peers_config(config: &BrokerConfig, joined: &Joined, listeners: &Listeners) -
         tls: listeners.tls.peer(),
         allow_plaintext: listeners.tls.accepts_plain_peers(),
         outbox_bytes_max: usize::try_from(config.limits.peer_window_bytes).unwrap_or(usize::MAX),
+        journal_bytes_max: pool_limits(config).of(Pool::Journal),
         snapshot_bytes_per_second: config.storage.snapshot_bytes_per_second,
         idle_timeout: peers::idle_timeout(config.timing.session_timeout),
     }

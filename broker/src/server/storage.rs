@@ -97,7 +97,8 @@ async fn open_journal(config: &BrokerConfig) -> Result<(Journal, Vec<RecoveredLo
     journal.scrub_period = config.storage.scrub_period;
     journal.disk_low_bytes = config.storage.disk_free_min;
     journal.disk_warn_bytes = config.limits.bounds.disk_free_warn;
-    journal.waiting_bytes_max = journal.waiting_bytes_max.min(config.storage.segment_bytes / 2);
+    journal.waiting_bytes_max =
+        pool_limits(config).of(memory::Pool::Journal).min(config.storage.segment_bytes / 2);
     let (id, is_standalone) = (config.id, config.standalone);
     let open = move || {
         let is_restored = is_standalone && standalone::restore::identity(&journal.dir)?;

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bellwether_protocol::peer::PeerFrame;
 use bellwether_shard::shard::input::{PeerEvent, ShardInput, Side};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
 use super::Shared;
@@ -25,11 +26,17 @@ const BACKPRESSURE_POLL: Duration = Duration::from_millis(100);
 /// The inputs of one read, each with the index of its shard.
 type Inputs = VecDeque<(usize, ShardInput)>;
 
+/// A read that waits, with the room that its batches take.
+type Queued = (Inputs, OwnedSemaphorePermit);
+
 /// The reader's end. The shards get `Down` after it is dropped.
 pub(super) struct Dispatcher {
     connection: Arc<PeerConnection>,
     shared: Arc<Shared>,
-    inbox: mpsc::Sender<Inputs>,
+    inbox: mpsc::Sender<Queued>,
+    /// A permit for each byte of batches that may be queued. A larger read takes them all.
+    room: Arc<Semaphore>,
+    room_bytes: u32,
     /// The reads that the task has not sent completely. `Up` counts as the first.
     unsent: Arc<AtomicUsize>,
 }
@@ -44,24 +51,40 @@ impl Dispatcher {
         let unsent = Arc::new(AtomicUsize::new(1));
         let sending = send_queued(connection.clone(), shared.clone(), arrived, unsent.clone());
         let task = shared.tracker.spawn(sending);
-        (Dispatcher { connection, shared, inbox, unsent }, task)
+        let room_bytes = u32::try_from(shared.config.journal_bytes_max / 2).unwrap_or(u32::MAX);
+        let room = Arc::new(Semaphore::new(room_bytes as usize));
+        (Dispatcher { connection, shared, inbox, room, room_bytes, unsent }, task)
     }
 
     /// Passes on the frames of one read. Returns `false` if the shards are gone.
     pub async fn pass_on(&self, read: Vec<ForShard>) -> bool {
+        let bytes: usize = read.iter().flat_map(|one| &one.frames).map(batch_bytes).sum();
         let mut inputs = self.inputs_of(read);
         self.send_without_waiting(&mut inputs);
         if inputs.is_empty() {
             return true;
         }
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.room_bytes);
+        let mut making_room = std::pin::pin!(async {
+            let room = Arc::clone(&self.room).acquire_many_owned(bytes).await.ok()?;
+            Some((self.inbox.reserve().await.ok()?, room))
+        });
         // While this broker does not read, the silence on the socket is no stall of the peer.
-        while self.inbox.capacity() == 0 && !self.inbox.is_closed() {
-            let _may_have_room =
-                tokio::time::timeout(BACKPRESSURE_POLL, self.inbox.reserve()).await;
-            self.shared.probes.excuse(self.connection.peer);
-        }
+        let must_wait =
+            self.inbox.capacity() == 0 || self.room.available_permits() < bytes as usize;
+        let made = loop {
+            let made = tokio::time::timeout(BACKPRESSURE_POLL, &mut making_room).await;
+            if must_wait {
+                self.shared.probes.excuse(self.connection.peer);
+            }
+            if let Ok(made) = made {
+                break made;
+            }
+        };
+        let Some((slot, room)) = made else { return false };
         self.unsent.fetch_add(1, Ordering::Relaxed);
-        self.inbox.send(inputs).await.is_ok()
+        slot.send((inputs, room));
+        true
     }
 
     fn inputs_of(&self, read: Vec<ForShard>) -> Inputs {
@@ -95,10 +118,15 @@ impl Dispatcher {
     }
 }
 
+fn batch_bytes(frame: &PeerFrame) -> usize {
+    let PeerFrame::Append(runs) = frame else { return 0 };
+    runs.iter().map(|run| run.batches.len()).sum()
+}
+
 async fn send_queued(
     connection: Arc<PeerConnection>,
     shared: Arc<Shared>,
-    mut arrived: mpsc::Receiver<Inputs>,
+    mut arrived: mpsc::Receiver<Queued>,
     unsent: Arc<AtomicUsize>,
 ) {
     let shards = &shared.shards;
@@ -111,7 +139,7 @@ async fn send_queued(
         shards.send(shard, ShardInput::Peer(up)).await;
     }
     unsent.fetch_sub(1, Ordering::Release);
-    while let Some(inputs) = arrived.recv().await {
+    while let Some((inputs, _room)) = arrived.recv().await {
         if side == Side::Dialed {
             shared.wait_for_journal(|| arrived.is_closed()).await;
         }

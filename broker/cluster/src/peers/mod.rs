@@ -77,10 +77,6 @@ const FETCHES_MAX: usize = 4;
 /// The shortest silence after which followers give up a leader. They replace it 0.4 s later.
 const LEADER_SILENCE_MIN: Duration = Duration::from_millis(1_200);
 
-/// Bytes that may wait for the journal before this broker stops reading replicated data. Confirms
-/// do not wait for a replica outside the ISR, so nothing else bounds its memory if its disk is
-/// slow.
-const JOURNAL_BACKLOG_MAX: u64 = 48 * 1024 * 1024;
 const JOURNAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Peer settings, fixed at startup.
@@ -98,6 +94,10 @@ pub struct PeersConfig {
     pub allow_plaintext: bool,
     /// Log bytes that may be queued for one follower before replication to it pauses.
     pub outbox_bytes_max: usize,
+    /// The limit of the pool `journal_waiting`. Replicated data is held back at 150% of it, which
+    /// this broker's own compaction does not reach. Confirms do not wait for a replica outside the
+    /// ISR, so nothing else bounds its memory if its disk is slow.
+    pub journal_bytes_max: u64,
     /// The snapshot rate limit per peer.
     pub snapshot_bytes_per_second: u64,
     /// A connection is closed after this long without data.
@@ -448,7 +448,7 @@ impl Shared {
     }
 
     fn has_journal_backlog(&self) -> bool {
-        self.journal.waiting_bytes.load(Relaxed) > JOURNAL_BACKLOG_MAX
+        self.journal.waiting_bytes.load(Relaxed) > self.config.journal_bytes_max / 2 * 3
             && self.journal.busy_for().is_some()
     }
 

@@ -87,6 +87,9 @@ class OneBroker(unittest.TestCase):
             # This resets the peak.
             Path(f"/proc/{pid}/clear_refs").write_text("5")
         yield
+        self.check_peak(pids)
+
+    def check_peak(self, pids):
         peak, pid = max((status_bytes(pid, "VmHWM"), pid) for pid in pids)
         # The size of the program depends on the build.
         data = peak - status_bytes(pid, "RssFile")
@@ -337,3 +340,14 @@ class ThreeBrokers(OneBroker):
         cls.brokers[0].cli("user", "permit", LOGIN[0], "--configure=.*", "--write=.*", "--read=.*")
         apis = [Http(f"http://{broker.addresses['http']}", LOGIN) for broker in cls.brokers]
         eventually("all know the user", lambda: all(it.get("/api/whoami").status == 200 for it in apis))
+
+    def test_a_restarted_follower_catches_up(self):
+        self.fanout()
+        follower = self.brokers[2]
+        follower.stop()
+        for _ in range(3):
+            self.app.basic_publish("amq.fanout", "", bytes(2 * MIB))
+        follower.restart()
+        admin = Http(f"http://{follower.addresses['admin']}", login=None)
+        eventually("it has caught up", lambda: admin.get("/readyz/copies").status == 200)
+        self.check_peak([follower.pid])

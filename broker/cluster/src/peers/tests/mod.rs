@@ -136,6 +136,7 @@ impl Broker {
             tls,
             allow_plaintext,
             outbox_bytes_max,
+            journal_bytes_max: 32 * 1024 * 1024,
             snapshot_bytes_per_second: 64 * 1024 * 1024,
             idle_timeout: idle_timeout(Duration::from_secs(6)),
         };
