@@ -115,7 +115,11 @@ export function readOptions(form, prefix, current = {}) {
   );
   // A first delay alone has no effect. A new one gets the CLI's backoff, and one that has lost its
   // factor grows linearly.
-  if (isSet("delayed-retry-min") && !isSet("delayed-retry-type") && !isSet("delayed-retry-factor")) {
+  if (
+    isSet("delayed-retry-min") &&
+    !isSet("delayed-retry-type") &&
+    !isSet("delayed-retry-factor")
+  ) {
     if (!("delayed-retry-min" in current)) options[`${prefix}delayed-retry-factor`] = 2;
     else if ("delayed-retry-factor" in current) options[`${prefix}delayed-retry-type`] = "all";
   }
